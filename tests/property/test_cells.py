@@ -12,10 +12,10 @@ from itertools import permutations
 
 import pytest
 
-from quorate.core.causality.cell_events import SUPERSEDED_KEPT_MS, Rules
 from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.context import decode_context, encode_context
 from quorate.core.causality.dotted_version_vectors import change_lifetime, context_of, sync, update
+from quorate.core.causality.write_rules import SUPERSEDED_KEPT_MS, Rules
 from quorate.core.cells import COUNTER, EXPIRY, HASH, has_names, values
 from quorate.core.changes import ADD, ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, REMOVE, Change
 from quorate.core.errors import CallerError

@@ -10,11 +10,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.core.causality.actor import make_actor
-from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.dotted_version_vectors import sync
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.missed_writes import replies_of
+from quorate.core.causality.write_rules import Rules
 from quorate.core.cells import EXPIRY, HASH, SORTED_SET, values
 from quorate.core.changes import ASSIGN, DELETE, Change
 from quorate.core.errors import CallerError

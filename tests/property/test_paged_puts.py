@@ -11,11 +11,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.core.causality.actor import make_actor
-from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.cells import unseen_cells
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.missed_writes import replies_of
 from quorate.core.causality.version_vectors import covers, descends
+from quorate.core.causality.write_rules import Rules
 from quorate.core.changes import Change
 from quorate.core.errors import CallerError
 from quorate.core.keyspace import key_hash, storage_key

@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from quorate.core.causality.actor import make_actor
-from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, Rules
 from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.dotted_version_vectors import sync
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.missed_writes import replies_of
+from quorate.core.causality.write_rules import EXPIRED_KEPT_MS, Rules
 from quorate.core.cells import EXPIRY, HASH, SORTED_SET, score_of
 from quorate.core.changes import ADD, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, REMOVE, Change
 from quorate.core.pages import layout, tree

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core.causality.cell_events import SUPERSEDED_KEPT_MS
 from quorate.core.causality.dotted_version_vectors import live_siblings
-from quorate.core.kept_lifetimes import RECENT_STRINGS_MAX
+from quorate.core.causality.write_rules import SUPERSEDED_KEPT_MS
 from quorate.core.record import Record
 from tests.regressions.test_quick_generations_drop_a_prolonged_value import AGAIN, EU, US, Regions
 from tests.unit.exchange_cluster import stored_key
@@ -32,8 +31,8 @@ def test_the_string_stays_if_it_was_prolonged(change: str) -> None:
         assert cluster.call(EU, on_key(number, f"SET @ a; wait 1000; PEXPIRE @ 1000; wait 970; {change}")) == 1
         assert cluster.call(US, on_key(number, "wait 30; EXISTS @")) == 0
         cluster.call(US, on_key(number, f"{edits}; wait 1000"))
-        # The longer lifetime also beats the concurrent PEXPIRE of the edits in between, as far as they were spared.
-        between = [b"b"] * (RECENT_STRINGS_MAX - 1) if AGAIN in edits else []
+        # The longer lifetime also beats the concurrent PEXPIRE of the edits in between.
+        between = [b"b"] * edits.count(AGAIN)
         expected = [edited] if "EXISTS" in change else [b"a", *between, edited]
         assert [values(cluster, node, number) for node in (EU, US)] == [expected] * 2, edits
 
@@ -45,9 +44,11 @@ def records(cluster: MembershipCluster) -> list[Record]:
 
 def test_a_key_that_keeps_expiring_stays_small() -> None:
     cluster = Regions()
-    cluster.call(US, on_key(0, f"APPEND @ a; {AGAIN}; " * 60 + "APPEND @ b; PEXPIRE @ 900; PERSIST @; wait 1000"))
+    cluster.call(
+        US, on_key(0, f"APPEND @ a; {AGAIN}; wait 3000; " * 12 + "APPEND @ b; PEXPIRE @ 900; PERSIST @; wait 1000")
+    )
     sizes = {(len(record.siblings), len(record.clock)) for record in records(cluster)}
-    assert sizes == {(RECENT_STRINGS_MAX + 1, RECENT_STRINGS_MAX + 1)}
+    assert sizes == {(4, 4)}
     assert [values(cluster, node, 0) for node in (EU, US)] == [[b"b"]] * 2
     cluster.call(US, on_key(0, f"wait {SUPERSEDED_KEPT_MS}; APPEND @ c; wait 1000"))
     assert {len(record.siblings) for record in records(cluster)} == {1}

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, KNOWN_BOUNDARIES_MAX
+from quorate.core.causality.late_extensions import ALL_BOUNDARIES_MAX
+from quorate.core.causality.write_rules import EXPIRED_KEPT_MS
 from quorate.core.cells import lifetime_cells
 from quorate.core.messages import Message
 from tests.unit.exchange_cluster import stored_key
@@ -166,13 +167,13 @@ def test_a_partition_soon_after_another_keeps_the_prolonged_string() -> None:
 
 def test_a_member_that_keeps_failing_does_not_make_keys_grow() -> None:
     cluster = Cluster()
-    for number in range(2 * KNOWN_BOUNDARIES_MAX):
+    for number in range(2 * ALL_BOUNDARIES_MAX):
         cluster.call(cluster.first, on_key(0, generations(number, number + 1, 25)))
         cluster.call(cluster.first, on_key(1, "APPEND @ a; PEXPIRE @ 5"))
         interrupt(cluster)
     records = cluster.nodes[cluster.first].storage.records
     members, string = [records.previous(stored_key(cluster, key))[0] for key in (b"{k}0", b"{k}1")]
-    assert len(lifetime_cells(members.cells)) < KNOWN_BOUNDARIES_MAX + 20 and len(string.siblings) < 8
+    assert len(lifetime_cells(members.cells)) < ALL_BOUNDARIES_MAX + 20 and len(string.siblings) < 8
 
 
 @pytest.mark.parametrize("members", ["a", MEMBERS.replace(" ", "x ")], ids=["small", "large"])

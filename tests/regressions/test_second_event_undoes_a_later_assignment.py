@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.dotted_version_vectors import sync
 from quorate.core.causality.missed_writes import FirstEvent, replies_of
+from quorate.core.causality.write_rules import Rules
 from quorate.core.cells import value_cells
 from quorate.core.changes import ASSIGN, Change
 from quorate.core.record_types import Record

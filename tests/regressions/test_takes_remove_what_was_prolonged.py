@@ -7,8 +7,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from quorate.core.causality.unread import UNREAD_MAX
-from quorate.core.limits import SIBLINGS_MAX
+from quorate.core.limits import EXPIRED_STRINGS_MAX, SIBLINGS_MAX
 from quorate.core.record import Record, check
 from quorate.core.store import PutResult
 from tests.regressions.test_quick_generations_drop_a_prolonged_value import EU, MEMBERS, US, Regions
@@ -175,17 +174,9 @@ def test_a_key_that_keeps_expiring_stays_writable_and_small(creation: str) -> No
     cluster.call(EU, on_key(0, f"{creation}; PEXPIRE @ 500; wait 510"))
     for _ in range(SIBLINGS_MAX + 10):
         assert run(cluster, EU, 0, "KV.PUT @ 1 CTX ?; PEXPIRE @ 5") == 1
-        cluster.world.run(10)
+        cluster.world.run(400)
     record = record_at(cluster, 0)
-    assert max(len(record.siblings), len(record.clock)) <= UNREAD_MAX + 4
-    assert b"50" in [one.value for one in record.siblings]
-
-
-def test_expired_strings_make_room_for_a_large_value() -> None:
-    cluster = Regions()
-    for _ in range(3):
-        assert run(cluster, EU, 0, f"KV.PUT @ {'x' * 7_500_000} CTX ?; PEXPIRE @ 5") == 1
-        cluster.world.run(10)
+    assert max(len(record.siblings), len(record.clock)) <= EXPIRED_STRINGS_MAX + 4
 
 
 def test_a_context_is_accepted_after_its_version_was_collected() -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from quorate.core.buckets import BucketProperties, BucketTable, copies_for, table_with
-from quorate.core.causality.cell_events import EXPIRED_KEPT_MS
+from quorate.core.causality.write_rules import EXPIRED_KEPT_MS
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.membership.ring_consensus import RingValue
 from quorate.core.messages import Message

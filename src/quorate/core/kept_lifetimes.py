@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from quorate.core.causality.dotted_version_vectors import as_blind, kind_of, own_expiry_ms
-from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.origins import (
     STAMPS_LEVEL,
     Origin,
@@ -19,9 +18,6 @@ from quorate.core.causality.origins import (
 from quorate.core.cells import has_names
 from quorate.core.generations import Generation, generation_of
 from quorate.core.record_types import BLIND, BY_BUCKET, LIFETIME_CHANGED, TOMBSTONE, Record, Sibling
-
-RECENT_STRINGS_MAX: Final = 4
-"""How many expired strings an edit spares for reachable regions. Each costs its value, and an actor in the clock."""
 
 
 class KeptLifetime(NamedTuple):
@@ -74,34 +70,3 @@ def _origin_of_cells(record: Record, found: Generation) -> Origin:
     if found.lives:
         return 0, found.since
     return (0, found.previous) if has_names(record.cells) else ()
-
-
-def may_live_elsewhere(
-    record: Record, now_ms: int, apart_since_ms: int, under_way_ms: int, recent_max: int
-) -> list[Sibling]:
-    """The expired strings that another replica may have prolonged.
-
-    `apart_since_ms`: since when one is out of touch; 0: none is. `under_way_ms`: how long a change from a reachable
-    one can take to arrive. `recent_max`: how many are spared for that.
-    """
-    if not (apart_since_ms or under_way_ms) or has_names(record.cells):
-        return []
-    known: list[Sibling] = []
-    recent: list[Sibling] = []
-    for one in record.siblings:
-        if one.kind == TOMBSTONE or not 0 < one.expiry_ms <= now_ms:
-            continue
-        if apart_since_ms and one.time >> LOGICAL_BITS <= apart_since_ms:
-            known.append(one)
-        elif now_ms < one.expiry_ms + under_way_ms:
-            recent.append(one)
-    if len(recent) > recent_max:
-        # Other regions are most likely to have seen the one that lived longest, so brief ones must not push it out.
-        recent.sort(key=lambda one: one.time)
-        latest = recent[1 - recent_max :]
-        recent = [max(recent[: -len(latest)], key=_lived_ms), *latest]
-    return known + recent
-
-
-def _lived_ms(value: Sibling) -> int:
-    return value.expiry_ms - (value.time >> LOGICAL_BITS)

@@ -22,7 +22,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.dotted_version_vectors import (
     context_of,
     has_ended,
@@ -30,6 +29,7 @@ from quorate.core.causality.dotted_version_vectors import (
     update,
 )
 from quorate.core.causality.version_vectors import end_of_block
+from quorate.core.causality.write_rules import Rules
 from quorate.core.cells import EXPIRY, has_names
 from quorate.core.changes import (
     ALWAYS,

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.dotted_version_vectors import sync
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.missed_writes import FirstEvent, replies_of
+from quorate.core.causality.write_rules import Rules
 from quorate.core.cells import HYPERLOGLOG, SET
 from quorate.core.changes import ASSIGN, RAISE, Change
 from quorate.core.hyperloglog import registers_of

@@ -6,7 +6,6 @@ that differs between always-writable buckets, `conflicts=none` buckets and featu
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from operator import attrgetter
 from typing import Final
 
@@ -24,12 +23,19 @@ from quorate.core.causality.dotted_version_vectors import (
     with_lifetime,
 )
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
-from quorate.core.causality.origins import SeenChanges, none_seen
+from quorate.core.causality.late_extensions import (
+    BOUNDARIES_MAX,
+    first_gap,
+    require_room_for_cells,
+    spared_strings,
+    thinned,
+    with_room,
+)
 from quorate.core.causality.version_vectors import end_of_block
+from quorate.core.causality.write_rules import EXPIRED_KEPT_MS, SUPERSEDED_KEPT_MS, Rules
 from quorate.core.cells import EXPIRY, LATEST, cells_of, has_names, lifetime_cells
-from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.generations import Generation, boundary_at, claimed, generation_of, has_generations, is_boundary
-from quorate.core.kept_lifetimes import RECENT_STRINGS_MAX, KeptLifetime, may_live_elsewhere
+from quorate.core.kept_lifetimes import KeptLifetime
 from quorate.core.record_types import (
     BLIND,
     TOMBSTONE,
@@ -46,79 +52,11 @@ from quorate.core.record_types import (
 )
 from quorate.core.sums import Run, counting_marks, is_run, mark_cells, marks_after, marks_for, without_marked
 
-EXPIRED_KEPT_MS: Final = 600_000
-"""How long an expired generation stays beside the next one while all replicas are reachable. That is the time for a
-longer lifetime to arrive."""
-SUPERSEDED_KEPT_MS: Final = 10_000
-"""The same for a generation whose successor has expired too. It is the time limit of a write to another region."""
-NOTICED_WITHIN_MS: Final = 3_000
-"""The time in which a node notices that a replica in its region is cut off."""
-BOUNDARIES_MAX: Final = 16
-"""They are spread over `Rules.under_way_ms`, and generations go with their boundary."""
 NOTHING_KEPT: Final = KeptLifetime()
 PILED_UP_MAX: Final = 128
 """Cells of older generations, above which a generation that only one side of a partition knows is kept only briefly."""
-KNOWN_BOUNDARIES_MAX: Final = 64
-"""Of the generations between the first and the latest loss of contact. A member that keeps failing would add more."""
 
 _time: Final = attrgetter("time")
-
-
-class Rules:
-    """What a write has to know of its bucket and its cluster."""
-
-    __slots__ = (
-        "apart_since_ms",
-        "contact_changed_ms",
-        "has_other_regions",
-        "last_write_wins",
-        "level",
-        "linear",
-        "lost_contact_ms",
-        "seen_changes",
-        "ttl_ms",
-    )
-
-    def __init__(
-        self, ttl_ms: int = 0, level: int = FEATURE_LEVEL_MAX, linear: bool = False, apart_since_ms: int = 0
-    ) -> None:
-        self.ttl_ms = ttl_ms
-        self.level = level
-        self.linear = linear
-        """Nothing is concurrent: the bucket has `conflicts=none`."""
-        self.last_write_wins = False
-        self.apart_since_ms = apart_since_ms
-        """Since when (Unix milliseconds) a replica is out of touch, and may know a longer lifetime; 0: none is."""
-        self.has_other_regions = False
-        """The key has replicas there, so an acknowledged change of its lifetime may still be under way."""
-        self.contact_changed_ms = 0
-        """When (Unix milliseconds) the coordinator last gained or lost contact with a member."""
-        self.lost_contact_ms = 0
-        """When it last lost contact with one."""
-        self.seen_changes: SeenChanges = none_seen
-
-    @property
-    def under_way_ms(self) -> int:
-        """How long after another node's write this one has either received it, or lost contact with a replica."""
-        return SUPERSEDED_KEPT_MS if self.has_other_regions else NOTICED_WITHIN_MS
-
-    @property
-    def known_until_ms(self) -> int:
-        """Until when (Unix milliseconds) a replica that is out of touch may have received writes; 0: none is."""
-        return max(self.apart_since_ms, self.lost_contact_ms) if self.apart_since_ms else 0
-
-    def in_touch_ms(self, now_ms: int) -> int | None:
-        """For how long all replicas have been reachable. None: one may be cut off."""
-        return None if self.apart_since_ms else now_ms - self.contact_changed_ms
-
-    def spared_by_patch(self, record: Record, now_ms: int, recent_max: int = RECENT_STRINGS_MAX) -> list[Sibling]:
-        """The expired strings that stay beside an edit, because they may have been prolonged elsewhere."""
-        if self.last_write_wins:
-            return []
-        under_way_ms = SUPERSEDED_KEPT_MS if self.has_other_regions else 0
-        spared = may_live_elsewhere(record, now_ms, self.apart_since_ms, under_way_ms, recent_max)
-        later = [one for one in may_live_elsewhere(record, now_ms, self.known_until_ms, 0, 0) if one not in spared]
-        return spared + sorted(later, key=_time)[-RECENT_STRINGS_MAX:]
 
 
 def writes_level_2(record: Record | None, level: int) -> bool:
@@ -222,7 +160,10 @@ class CellEvent:
         return self.now_ms + self._rules.ttl_ms if self._rules.ttl_ms else 0
 
     def result(self, string: Sibling | None, cells: Cells, counter: int) -> Record:
-        """The record in which `cells` live. `string`: one that the event has written. `counter`: its last number."""
+        """The record in which `cells` live. `string`: one that the event has written. `counter`: its last number.
+
+        Raises `Overloaded`.
+        """
         record, found = self._record, self.found
         lives = string is not None or bool(cells) or (bool(found.siblings) and not self.cleared)
         self.expiry_ms = self.expiry_after_write()
@@ -279,7 +220,8 @@ class CellEvent:
         new = self._new_sibling(string.value, string.content_type, kind, self.expiry_ms)
         siblings = [replace(new, deleted=kept.stamped_origin()) if kept.origin else new]
         if not blind and self.merges:
-            expired = self._rules.spared_by_patch(self._record, self.now_ms)
+            expired = spared_strings(self._record, self.now_ms, self._rules)
+            expired = with_room(expired, self._record, len(string.value), self.now_ms, self._rules)
             siblings += [one for one in expired if one.actor != self.actor]
         return sorted(siblings, key=lambda one: one.dot)
 
@@ -345,15 +287,11 @@ class CellEvent:
         return len([cell for cell in found.expired if cell.time < found.previous]) > PILED_UP_MAX
 
     def _gap(self) -> tuple[int, int]:
-        """The oldest generations stay for unreachable replicas, and the latest for the others."""
+        """Some generations stay for replicas that were cut off, and the latest for the others."""
         if not self._has_piled_up():
             return 0, 0
-        apart_since, end = self._rules.apart_since_ms << LOGICAL_BITS, self._last_old_boundary()
-        times = [cell.time for cell in self._boundaries(end) if cell.time >= apart_since]
-        known = bisect_left(times, self._rules.known_until_ms << LOGICAL_BITS)
-        if known > KNOWN_BOUNDARIES_MAX:
-            return times[0], times[known - KNOWN_BOUNDARIES_MAX // 2]
-        return (times[known], end) if known < len(times) else (0, 0)
+        end = self._last_old_boundary()
+        return first_gap([*[cell.time for cell in self._boundaries(end)], end], self._rules)
 
     def _boundaries_after(self, keeps_from: int) -> list[Cell]:
         """Those that stay, and a new one if the generation that has just ended stays beside older ones."""
@@ -368,7 +306,7 @@ class CellEvent:
         if is_due and any(cell.time < previous for cell in found.expired):
             # The event's own cell `LATEST` has its first number.
             kept.append(Cell(LATEST, self.actor, self.counter + 1, previous, boundary_at(previous)))
-        return kept
+        return thinned(kept)
 
     def _expired(self, keeps_from: int) -> Cells:
         if not self.found.expired:
@@ -377,7 +315,10 @@ class CellEvent:
         kept = [cell for cell in self.found.expired if cell.time >= keeps_from and cell.name not in self.reset_names]
         if self._removed_copies:
             kept = [cell for cell in kept if place_of(cell) not in self._removed_copies]
-        return tuple([cell for cell in kept if not begin <= cell.time < end] if end else kept)
+        expired = tuple([cell for cell in kept if not begin <= cell.time < end] if end else kept)
+        if not self.found.lives and self._rules.apart_since_ms:
+            require_room_for_cells(expired)
+        return expired
 
     def _copies_for_replaced(self, cells: Cells, keeps_from: int) -> Cells:
         """The new values of expired cells that the event has assigned, as old as those were.

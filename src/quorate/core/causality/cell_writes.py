@@ -12,10 +12,11 @@ from typing import Final
 
 from quorate.core import cells as read
 from quorate.core import rescoring, seen, sketches
-from quorate.core.causality.cell_events import NOTHING_KEPT, CellEvent, Rules
+from quorate.core.causality.cell_events import NOTHING_KEPT, CellEvent
 from quorate.core.causality.cells import place_of
 from quorate.core.causality.dotted_version_vectors import as_blind, name_of_put
 from quorate.core.causality.version_vectors import covers
+from quorate.core.causality.write_rules import Rules
 from quorate.core.changes import (
     ADD,
     ADDED,

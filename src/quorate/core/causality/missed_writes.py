@@ -23,11 +23,11 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from quorate.core.causality.actor import member_of
-from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.cells import differences, place_of
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.core.causality.version_vectors import covers
+from quorate.core.causality.write_rules import Rules
 from quorate.core.cells import EXPIRY, cells_of, cells_of_type, greatest_bytes, has_names, lifetime_cells, value_cells
 from quorate.core.changes import ADD, ADDED, ASSIGN, CLEAR, DELETE, RAISE, Change, Outcome, is_long
 from quorate.core.errors import CallerError, WrongType

@@ -10,33 +10,34 @@ boundary.
 from __future__ import annotations
 
 from bisect import bisect_left
-from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.core.causality.cell_events import BOUNDARIES_MAX, Rules
 from quorate.core.causality.cells import place_of
 from quorate.core.causality.dotted_version_vectors import context_of, with_shown
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.causality.late_extensions import (
+    BOUNDARIES_MAX,
+    first_gap,
+    require_room_for_cells,
+    spared_strings,
+    thinned,
+    with_room,
+)
 from quorate.core.causality.version_vectors import BLOCK, end_of_block
+from quorate.core.causality.write_rules import Rules
 from quorate.core.cells import LATEST, has_names, lifetime_cells, value_cells
 from quorate.core.generations import boundary_at, generation_of, is_boundary
-from quorate.core.limits import RECORD_BYTES_MAX, SIBLINGS_MAX
 from quorate.core.pages.layout import hidden_before, is_paged
 from quorate.core.record_types import TOMBSTONE, Cell, Cells, Context, Dot, Lifetime, Record, Sibling, VersionVector
 from quorate.core.store import put_context
 from quorate.core.sums import totals_in
 
-UNREAD_MAX: Final = SIBLINGS_MAX // 3
-"""How many expired strings a put spares. Each has an actor of its own, and takes the place of a concurrent value."""
-_STRINGS_BYTES_MAX: Final = RECORD_BYTES_MAX * 7 // 8
-"""Of those strings and the new value. The rest is for cells and concurrent values."""
-
 
 def context_without_unread(context: Context, record: Record, now_ms: int, rules: Rules) -> Context:
     """`context` is that of a read of `record` at `now_ms`."""
     if not has_names(record.cells):
-        unread = rules.spared_by_patch(record, now_ms, SIBLINGS_MAX)
+        unread = spared_strings(record, now_ms, rules)
         if not unread:
             return context
         read = without_strings(record, unread).siblings
@@ -66,29 +67,13 @@ def strings_before(record: Record, since: int) -> list[Sibling]:
     return [one for one in record.siblings if one.kind != TOMBSTONE and one.time < since]
 
 
-def without_room(strings: list[Sibling], new_bytes: int, now_ms: int) -> list[Sibling]:
-    """Those of the unread `strings` that a put of `new_bytes` replaces after all, so that it is not refused for them.
-
-    An unreachable replica knows the oldest, and other regions the latest or the one that lived longest.
-    """
-    expired = sorted([one for one in strings if 0 < one.expiry_ms <= now_ms], key=lambda one: one.time)
-    ranks = {one.dot: min(place, len(expired) - 1 - place) for place, one in enumerate(expired)}
-    if expired:
-        ranks[max(expired, key=lambda one: one.expiry_ms - (one.time >> LOGICAL_BITS)).dot] = -1
-    expired.sort(key=lambda one: ranks[one.dot])
-    for place, one in enumerate(expired):
-        new_bytes += len(one.value)
-        if place == UNREAD_MAX or new_bytes > _STRINGS_BYTES_MAX:
-            return expired[place:]
-    return []
-
-
-def with_room(seen: Context, record: Record, new_bytes: int, now_ms: int) -> Context:
-    """`seen`, whose `Context.unread` leaves room for the put."""
+def context_with_room(seen: Context, record: Record, new_bytes: int, now_ms: int, rules: Rules) -> Context:
+    """`seen`, whose `Context.unread` leaves room for the put. Raises `Overloaded`."""
     unread = [
         one for one in record.siblings if one.actor in seen.unread and one.counter <= seen.clock.get(one.actor, 0)
     ]
-    replaced = [one.actor for one in without_room(unread, new_bytes, now_ms)]
+    staying = with_room(unread, record, new_bytes, now_ms, rules)
+    replaced = [one.actor for one in unread if one not in staying]
     return replace(seen, unread=tuple([actor for actor in seen.unread if actor not in replaced]))
 
 
@@ -115,8 +100,8 @@ def clock_before(siblings: list[Sibling], clock: VersionVector) -> VersionVector
     return {actor: counter for actor, counter in lowered.items() if counter}
 
 
-def _generations_kept(record: Record, expired: list[Cell]) -> list[Cell]:
-    """The oldest and the latest generations among `expired`, with the boundaries between them.
+def _generations_kept(record: Record, expired: list[Cell], now_ms: int, rules: Rules) -> list[Cell]:
+    """The generations among `expired` that stay, with the boundaries between them. Raises `Overloaded`.
 
     Writes of cells drop generations only when they find the key expired, which they never do after a put.
     """
@@ -125,19 +110,24 @@ def _generations_kept(record: Record, expired: list[Cell]) -> list[Cell]:
     boundaries = [after[count] for count in sorted(after) if count]
     if len(boundaries) <= 2 * BOUNDARIES_MAX:
         return boundaries + expired
-    begin, end = boundaries[BOUNDARIES_MAX - 1].time, boundaries[-BOUNDARIES_MAX].time
-    return [cell for cell in boundaries + expired if not begin <= cell.time < end]
+    old_before = (now_ms - rules.under_way_ms) << LOGICAL_BITS
+    begin, end = first_gap([cell.time for cell in boundaries if cell.time < old_before], rules)
+    kept = [cell for cell in expired if not begin <= cell.time < end]
+    require_room_for_cells(tuple(kept))
+    return thinned([cell for cell in boundaries if not begin <= cell.time < end]) + kept
 
 
 def _claims_from(cell: Cell, since: int) -> bool:
     return isinstance(cell.value, Lifetime) and cell.value.since >= since
 
 
-def with_unread(new: Record, old: Record, since: int, strings: list[Sibling], dot: Dot) -> Record:
+def with_unread(
+    new: Record, old: Record, since: int, strings: list[Sibling], dot: Dot, now_ms: int, rules: Rules
+) -> Record:
     """The record `new` of the put `dot`, with the `strings` of `old` and its cells from before `since`."""
     expired = [cell for cell in value_cells(old.cells) if cell.time < since]
     standing = set(new.cells)
-    cells: Cells = tuple([cell for cell in _generations_kept(old, expired) if cell not in standing])
+    cells: Cells = tuple([cell for cell in _generations_kept(old, expired, now_ms, rules) if cell not in standing])
     if expired or strings:
         # Beside any cells, even expired ones, the replaced generation's lifetime would apply to the new value.
         others = new.cells if has_names(new.cells) else [cell for cell in new.cells if not _claims_from(cell, since)]

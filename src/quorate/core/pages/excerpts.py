@@ -14,9 +14,10 @@ from operator import attrgetter
 from typing import Final
 
 from quorate.core.causality.actor import ACTOR_MAX
-from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, PILED_UP_MAX, CellEvent, Rules
+from quorate.core.causality.cell_events import PILED_UP_MAX, CellEvent
 from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.causality.write_rules import EXPIRED_KEPT_MS, Rules
 from quorate.core.cells import EXPIRY, LATEST, SORTED_SET, cells_of_type, value_cells
 from quorate.core.changes import ADD, ADOPT, ASSIGN, CLEAR, EXCHANGE, REMOVE, Change
 from quorate.core.errors import CallerError

@@ -12,10 +12,10 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
 from quorate.core.causality.taken_spans import hands_out, spans_removed
 from quorate.core.causality.version_vectors import descends, join
+from quorate.core.causality.write_rules import Rules
 from quorate.core.cells import EXPIRY, SORTED_SET
 from quorate.core.changes import (
     ADD,

@@ -10,7 +10,7 @@ from quorate.core.errors import CallerError
 from quorate.core.record_types import TOMBSTONE, Actor, Record
 
 if TYPE_CHECKING:
-    from quorate.core.causality.cell_events import Rules
+    from quorate.core.causality.write_rules import Rules
     from quorate.core.takes import Span
 
 

@@ -15,9 +15,9 @@ from msgspec.structs import replace
 
 from quorate.core.buckets import BucketProperties
 from quorate.core.causality.actor import make_actor
-from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.dotted_version_vectors import context_of
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
+from quorate.core.causality.write_rules import Rules
 from quorate.core.cells import EXPIRY, value_cells
 from quorate.core.changes import ASSIGN, IF_UNCHANGED, Change, adopts, is_long
 from quorate.core.errors import StorageError

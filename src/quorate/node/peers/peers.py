@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from functools import partial
 
+from quorate.core.causality.write_rules import EXPIRED_KEPT_MS
 from quorate.core.membership.failure_detector import FailureDetector
+from quorate.core.membership.lost_contacts import LostContacts
 from quorate.core.messages import Message, Probe, ProbeReply
 from quorate.core.staleness.one_way_latencies import OneWayLatencies
 from quorate.core.store import Failure, FailureKind
@@ -34,6 +36,7 @@ class Peers:
         "disconnected",
         "dispatch",
         "latencies",
+        "losses",
         "lost_contact_ms",
         "own_number",
         "requests",
@@ -52,6 +55,7 @@ class Peers:
         """Suspects that `lost_contact_ms` already accounts for."""
         self.lost_contact_ms = 0
         """When (Unix milliseconds) a connection last ended, or a write found a newly suspected replica."""
+        self.losses = LostContacts(EXPIRED_KEPT_MS)
         self._view = view
         self.contact_changed_ms = ports.clock.wall_ms()
         """When (Unix milliseconds) this node last started, stalled, or gained or lost a peer. It may have missed writes
@@ -92,12 +96,15 @@ class Peers:
             self._apart_since_ms = 0
         suspects = self.detector.suspects
         if self._suspected:
-            self._suspected.intersection_update(suspects)
+            for member in sorted(self._suspected.difference(suspects)):
+                self._suspected.remove(member)
+                if self.connected(member):
+                    self.losses.on_returned(member, self._ports.clock.monotonic_ms())
         if (self.disconnected or suspects) and not all(map(self.usable, members)):
             self._note_apart()
             if new := [member for member in members if member in suspects and member not in self._suspected]:
                 self._suspected.update(new)
-                self._note_loss()
+                self._note_loss(new)
         return self._apart_since_ms
 
     def _note_apart(self) -> None:
@@ -105,9 +112,11 @@ class Peers:
         self._unusable_ms = clock.monotonic_ms()
         self._apart_since_ms = self._apart_since_ms or clock.wall_ms()
 
-    def _note_loss(self) -> None:
+    def _note_loss(self, members: list[int]) -> None:
         """Each loss gets a later time than the one before, even if the clock has stepped back."""
         self.lost_contact_ms = max(self._ports.clock.wall_ms(), self.lost_contact_ms + 1, self._apart_since_ms + 1)
+        for member in members:
+            self.losses.on_lost(member, self.lost_contact_ms, self._ports.clock.monotonic_ms())
 
     def on_restarted(self) -> None:
         """This node has been away, and does not know who else was."""
@@ -174,6 +183,7 @@ class Peers:
         if member in self._lost:
             self._lost.remove(member)
             self._note_apart()
+        self.losses.on_returned(member, self._ports.clock.monotonic_ms())
         self.detector.on_connected(member, self._ports.clock.monotonic_ms())
         self._on_contact_changed()
 
@@ -183,7 +193,7 @@ class Peers:
             self._on_contact_changed()
             self._lost.add(member)
             self._note_apart()
-            self._note_loss()
+            self._note_loss([member])
 
     def on_stall(self, now_ms: float) -> None:
         """This node was stalled until now, so missing answers do not count against its peers."""

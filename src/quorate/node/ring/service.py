@@ -194,6 +194,7 @@ class RingService:
             if number not in view.names:
                 self._peers.disconnected.pop(number, None)
                 self._peers.detector.forget(number)
+                self._peers.losses.forget(number)
                 self._lingering[number] = now_ms + LINGER_MAX_MS
                 self._rings.tell(number)  # It is in no ring that is announced to members.
         self._storage.trees.buckets_changed()

@@ -25,10 +25,10 @@ from typing import TYPE_CHECKING, Final
 from quorate.core.buckets import majority
 from quorate.core.causality import creations
 from quorate.core.causality.actor import ACTOR_MAX, remembers
-from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins
 from quorate.core.causality.missed_writes import FirstEvent, Reply, last_writer, need_no_read, replies_of
 from quorate.core.causality.taken_spans import shows_increments
+from quorate.core.causality.write_rules import Rules
 from quorate.core.cells import EXPIRY
 from quorate.core.changes import ADD, DELETE, EXCHANGE, RAISE, Change, is_long, keeps_lifetime
 from quorate.core.edits import edits_between

@@ -14,6 +14,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.core.buckets import needs_serialised
+from quorate.core.causality.write_rules import HEALTHY
 from quorate.core.cells import EXPIRY, has_names
 from quorate.core.changes import ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, Change, long_write_ms
 from quorate.core.conversion import settled
@@ -64,6 +65,7 @@ from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.node.serving.put_plan import PutPlan, plan_put
 from quorate.node.serving.receipts import Receipts
 from quorate.node.serving.rehearsals import select
+from quorate.node.serving.rules import rules_of
 from quorate.node.serving.takers import Takers
 from quorate.node.serving.turns import Turns
 from quorate.node.serving.witnesses import Witnesses, witnesses_of
@@ -116,6 +118,10 @@ def _has_read_cells(request: PutRequest) -> bool:
 def _holds_cells(record: Record | None) -> bool:
     """True if `record` holds a counter or a collection."""
     return record is not None and has_names(record.cells)
+
+
+def _spares_expired(request: PutRequest) -> bool:
+    return request.context is not None and bool(request.context.since or request.context.unread)
 
 
 def _is_plain(request: PutRequest) -> bool:
@@ -523,8 +529,9 @@ class Coordinator:
             if earlier is not None and isinstance(earlier, Failure):
                 reply(self.load.put_failed(earlier))
                 return
+            rules = rules_of(self, key, bucket, placement) if _spares_expired(request) else HEALTHY
             result, body, marker, previous_digest, replaces_all = earlier or self._paged_puts.coordinate(
-                key, found, request, bucket.ttl_ms, bucket.last_write_wins, first
+                key, found, request, bucket.ttl_ms, bucket.last_write_wins, first, rules
             )
             if len(body) > RECORD_BYTES_MAX and first is None:
                 _refuse_growth(found[0], body)

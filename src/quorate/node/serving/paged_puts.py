@@ -7,6 +7,7 @@ from collections.abc import Callable
 from quorate.core.causality.actor import ACTOR_MAX
 from quorate.core.causality.cells import before_each
 from quorate.core.causality.version_vectors import descends, join
+from quorate.core.causality.write_rules import HEALTHY, Rules
 from quorate.core.pages import layout, mark_trees, puts
 from quorate.core.pages.layout import is_paged, paged_in
 from quorate.core.pages.page_set import PageSet
@@ -33,26 +34,27 @@ class PagedPuts:
         ttl_ms: int,
         last_write_wins: bool,
         first: FirstRound | None = None,
+        rules: Rules = HEALTHY,
     ) -> Coordinated:
         """As `NewVersions.coordinate`, or the second round. Also raises `StorageError`, such as `LongSelection`."""
         if first is not None:
             return self._second_round(key, found, first, last_write_wins)
         record = found[0]
         if record is None or not record.cells or not is_paged(record):
-            return self._new_versions.coordinate(key, found, request, ttl_ms, last_write_wins)
-        return self._first_round(key, record, found, request, ttl_ms, last_write_wins)
+            return self._new_versions.coordinate(key, found, request, ttl_ms, last_write_wins, rules)
+        return self._first_round(key, record, found, request, ttl_ms, last_write_wins, rules)
 
     def _first_round(
-        self, key: bytes, record: Record, found: Previous, request: PutRequest, ttl_ms: int, last_write_wins: bool
+        self, key: bytes, record: Record, found: Previous, request: PutRequest, ttl_ms: int, lww: bool, rules: Rules
     ) -> Coordinated:
         def make(excerpt: Record) -> Coordinated:
-            return self._new_versions.coordinate(key, (excerpt, found[1], found[2]), request, ttl_ms, last_write_wins)
+            return self._new_versions.coordinate(key, (excerpt, found[1], found[2]), request, ttl_ms, lww, rules)
 
         context = request.context
-        if puts.is_done(record, request, last_write_wins):
+        if puts.is_done(record, request, lww):
             made = make(puts.unread(record, {} if context is None else context.clock))
             return _with_record(made, puts.with_trees_of(decode_record(made[1]), record))
-        replaced = puts.replaced_by(record, context, last_write_wins)
+        replaced = puts.replaced_by(record, context, lww)
         has_marks = puts.sums_in(puts.trees_of(record)) or mark_trees.trees_in(record.cells)
         has_unread = context is not None and puts.unread_stand_ins(record, context.since)
         if descends(replaced, record.clock) and not has_marks and not has_unread:

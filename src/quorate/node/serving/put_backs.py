@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from quorate.core import limits
-from quorate.core.causality.cell_events import Rules
 from quorate.core.causality.cell_writes import CellWrite
+from quorate.core.causality.write_rules import Rules
 from quorate.core.cells import EXPIRY
 from quorate.core.errors import Overloaded
 from quorate.core.record import EMPTY_CONTEXT, encode_record

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from quorate.core.causality.cell_events import Rules
+from quorate.core.causality.write_rules import Rules
 from quorate.core.errors import StorageError
 from quorate.core.pages.layout import roots_of
 from quorate.core.pages.long_writes import rehearsing

@@ -14,11 +14,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from quorate.core.causality.cell_events import EXPIRED_KEPT_MS
 from quorate.core.causality.dotted_version_vectors import has_ended, without_unseen_rounds
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.unread import context_after_put
 from quorate.core.causality.version_vectors import descends
+from quorate.core.causality.write_rules import EXPIRED_KEPT_MS
 from quorate.core.cells import has_names
 from quorate.core.keyspace import key_hash
 from quorate.core.messages import NO_PREVIOUS

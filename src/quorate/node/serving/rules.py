@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from quorate.core.causality.cell_events import EXPIRED_KEPT_MS, Rules
+from quorate.core.causality.write_rules import EXPIRED_KEPT_MS, Rules
 from quorate.node.view import BucketView, Placement
 
 if TYPE_CHECKING:
@@ -16,6 +16,8 @@ def rules_of(coordinator: Coordinator, key: bytes, bucket: BucketView, placement
     peers = coordinator.peers
     rules = Rules(bucket.ttl_ms, coordinator.view.level)
     rules.apart_since_ms = peers.apart_since_ms(placement.keepers, EXPIRED_KEPT_MS)
+    if rules.apart_since_ms:
+        rules.losses = peers.losses.unsettled(placement.keepers, coordinator.ports.clock.monotonic_ms())
     rules.has_other_regions, rules.lost_contact_ms = bool(placement.far), peers.lost_contact_ms
     rules.last_write_wins, rules.contact_changed_ms = bucket.last_write_wins, peers.contact_changed_ms
     rules.seen_changes = partial(coordinator.storage.records.recent.highest_count, key)

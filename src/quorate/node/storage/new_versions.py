@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from quorate.core.causality import creations
 from quorate.core.causality.actor import member_of, remembers, unobstructed, vouches
-from quorate.core.causality.cell_events import Rules, writes_level_2
+from quorate.core.causality.cell_events import writes_level_2
 from quorate.core.causality.cells import before_each, unseen_cells
 from quorate.core.causality.dotted_version_vectors import (
     NAMED_PUTS_LEVEL,
@@ -41,16 +41,17 @@ from quorate.core.causality.dotted_version_vectors import (
     without_unseen_rounds,
 )
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
+from quorate.core.causality.late_extensions import spared_strings, with_room
 from quorate.core.causality.unread import (
     clock_before,
     context_after_put,
+    context_with_room,
     strings_before,
-    with_room,
     with_unread,
-    without_room,
     without_strings,
 )
 from quorate.core.causality.version_vectors import descends, end_of_block
+from quorate.core.causality.write_rules import HEALTHY, Rules
 from quorate.core.cells import has_names
 from quorate.core.changes import EXCHANGE, PATCH, Change
 from quorate.core.errors import CallerError
@@ -129,10 +130,11 @@ def _result_of_retry(record: Record, seen: Context | None, done: Sibling | None,
     return PutResult(context_after_put(record, clock, done, name, since), len(record.siblings))
 
 
-def _ended_before(record: Record, marker: int, request: PutRequest, seen: Context | None, name: int) -> Coordinated:
+def _ended_before(record: Record, marker: int, request: PutRequest, name: int) -> Coordinated:
     """A retry of a write that was done and then replaced. Raises `CallerError` if it is not marked as one."""
     if not request.repeated:
         raise CallerError(ENDED)
+    seen = None if request.context is None else without_unseen_rounds(record, request.context)
     return _result_of_retry(record, seen, None, name), encode_record(record), marker, NO_PREVIOUS, False
 
 
@@ -181,42 +183,40 @@ class NewVersions:
         return self._view.level
 
     def coordinate(
-        self, key: bytes, found: Previous, request: PutRequest, ttl_ms: int, last_write_wins: bool
+        self,
+        key: bytes,
+        found: Previous,
+        request: PutRequest,
+        ttl_ms: int,
+        last_write_wins: bool,
+        rules: Rules = HEALTHY,
     ) -> Coordinated:
         """Make the record that `request` leads to. Nothing is written yet.
 
-        `ttl_ms`: the lifetime of values that have none of their own. Raises `Overloaded` if no epoch is at hand, and
-        `CallerError` for the context of another key, the operation id of another write, or too many siblings.
+        `ttl_ms`: the lifetime of values that have none of their own. `rules`: for a context that spares expired values.
+        Raises `Overloaded` if no epoch is at hand or those have no room, and `CallerError` for the context of another
+        key, the operation id of another write, or too many siblings.
         """
         record, marker, _ = found
         seen, operation, delete = request.context, request.operation, request.delete
         name = key_hash(key)
-        if seen is not None:
-            if seen.key_hash != name and seen.key_hash:
-                raise CallerError(FOREIGN_CONTEXT)
-            if seen.unread and record is not None:
-                seen = with_room(seen, record, len(request.value), self._clock.wall_ms())
-            seen = without_unseen_rounds(record, seen)
+        if seen is not None and seen.key_hash != name and seen.key_hash:
+            raise CallerError(FOREIGN_CONTEXT)
         replaces_all = seen is None or last_write_wins
         if operation and record is not None:
             done = done_before(record, request)
             if has_ended(record, operation):
-                return _ended_before(record, marker, request, seen, name)
+                return _ended_before(record, marker, request, name)
             if done is not None and (len(record.siblings) == 1 or not replaces_all):
                 return self._done_again(record, marker, done, request, name, replaces_all)
         has_cells = record is not None and bool(record.cells)
         if seen is not None:
-            seen = self._checked(record, seen, last_write_wins)
+            if seen.unread and record is not None:
+                seen = context_with_room(seen, record, len(request.value), self._clock.wall_ms(), rules)
+            seen = self._checked(record, without_unseen_rounds(record, seen), last_write_wins)
             if request.keeps_lifetime and (kept := self._lifetime_to_keep(record, seen)).origin:
-                return self._add_keeping(found, name, seen, request, kept, ttl_ms, last_write_wins)
-        kind, expiry_ms = TOMBSTONE, 0
-        if not delete:
-            now_ms, level = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0, self._view.level
-            kind, expiry_ms = request.lifetime(ttl_ms, now_ms, level)
-            if seen is None and level > 1:
-                kind = as_blind(kind)
-        elif not replaces_all and self._view.bucket_of(key).converting:
-            expiry_ms = self._clock.wall_ms()  # A backdated tombstone (`core.conversion`).
+                return self._add_keeping(found, name, seen, request, kept, ttl_ms, last_write_wins, rules)
+        kind, expiry_ms = self._kind_and_expiry(key, request, ttl_ms, replaces_all)
         return self._add(
             found,
             name,
@@ -229,7 +229,16 @@ class NewVersions:
             operation,
             request.repeated,
             seen.clock if last_write_wins and seen is not None and has_cells else None,
+            rules,
         )
+
+    def _kind_and_expiry(self, key: bytes, request: PutRequest, ttl_ms: int, replaces_all: bool) -> tuple[int, int]:
+        if request.delete:
+            is_backdated = not replaces_all and self._view.bucket_of(key).converting  # See `core.conversion`.
+            return TOMBSTONE, self._clock.wall_ms() if is_backdated else 0
+        now_ms, level = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0, self._view.level
+        kind, expiry_ms = request.lifetime(ttl_ms, now_ms, level)
+        return as_blind(kind) if request.context is None and level > 1 else kind, expiry_ms
 
     def _lifetime_to_keep(self, record: Record | None, seen: Context) -> KeptLifetime:
         """If this store lacks what the writer has seen, the lifetime that the writer has read is the better one."""
@@ -238,13 +247,32 @@ class NewVersions:
         return lifetime_to_keep(record, self._clock.wall_ms(), self._view.level)
 
     def _add_keeping(
-        self, found: Previous, name: int, seen: Context, put: PutRequest, kept: KeptLifetime, ttl_ms: int, lww: bool
+        self,
+        found: Previous,
+        name: int,
+        seen: Context,
+        put: PutRequest,
+        kept: KeptLifetime,
+        ttl_ms: int,
+        lww: bool,
+        rules: Rules,
     ) -> Coordinated:
         own = kept.expiry_ms >= 0
         expiry_ms = kept.expiry_ms if own else self._clock.wall_ms() + ttl_ms if ttl_ms else 0
         kind, cells = kept.kind(expiry_ms, own, False), seen.clock if lww and found[0] and found[0].cells else None
         made = self._add(
-            found, name, seen, lww, put.value, put.content_type, kind, expiry_ms, put.operation, put.repeated, cells
+            found,
+            name,
+            seen,
+            lww,
+            put.value,
+            put.content_type,
+            kind,
+            expiry_ms,
+            put.operation,
+            put.repeated,
+            cells,
+            rules,
         )
         return _with_origin(made, kept.stamped_origin())
 
@@ -297,6 +325,7 @@ class NewVersions:
         operation: int,
         repeated: bool,
         keeps_cells: VersionVector | None,
+        rules: Rules = HEALTHY,
     ) -> Coordinated:
         """Add an event of this store to the record that was `found`, for a writer that has seen `seen`.
 
@@ -307,41 +336,36 @@ class NewVersions:
         vouched = record is not None and vouches(marker, self._epochs.floor, self._member)
         since = 0 if seen is None else seen.since
         if seen is not None:
-            if record is not None:
-                seen = with_all_attempts(record, seen)
+            seen = seen if record is None else with_all_attempts(record, seen)
             if not descends(here.clock, seen.clock):
                 previous_digest = NO_PREVIOUS
                 vouched = vouched and remembers(marker, here.clock, seen.clock)
             context = join_contexts(here, seen) if replaces_all else seen
         replaced = context.clock if keeps_cells is None else keeps_cells
-        unread = self._unread(record, since, len(value)) if since and record is not None and not replaces_all else []
+        now_ms, unread = self._clock.wall_ms(), []
+        if since and record is not None and not replaces_all:
+            unread = with_room(strings_before(record, since), record, len(value), now_ms, rules)
         free = clock_before(unread, replaced) if unread else replaced
         actor, marker = self._actor_of_put(
             record, marker if vouched else 0, None if replaces_all and keeps_cells is None else free
         )
-        time = self._hybrid_clock.tick(self._clock.wall_ms(), max(here.time, context.time))
+        time = self._hybrid_clock.tick(now_ms, max(here.time, context.time))
         if kind == TOMBSTONE and expiry_ms and not replaces_all:
             time = min(context.time + 1, time)
         read = record if record is None or not unread else without_strings(record, unread)
         new = update(read, context, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
+        dot = (actor, new.clock[actor])
         if record is not None and keeps_cells is not None:
             new = Record(new.clock, new.siblings, unseen_cells(record.cells, replaced))
         if since and record is not None:
-            new = with_unread(new, record, since, unread, (actor, new.clock[actor]))
+            new = with_unread(new, record, since, unread, dot, now_ms, rules)
         before = () if record is None else record.cells
         if (before or context.marks) and writes_level_2(record, self._view.level):
-            new = Record(
-                new.clock, new.siblings, with_marks(before, new.cells, context.marks, (actor, new.clock[actor]), time)
-            )
+            new = Record(new.clock, new.siblings, with_marks(before, new.cells, context.marks, dot, time))
         if len(new.siblings) == 1 and not new.cells:
             return PutResult(client_context(new, name), 1), encode_record(new), marker, previous_digest, replaces_all
         result = _result_beside_others(record, new, actor, replaced, name, since)
         return result, encode_record(new), marker, previous_digest, replaces_all
-
-    def _unread(self, record: Record, since: int, new_bytes: int) -> list[Sibling]:
-        strings = strings_before(record, since)
-        replaced = without_room(strings, new_bytes, self._clock.wall_ms())
-        return [one for one in strings if one not in replaced]
 
     def _actor_of_put(self, record: Record | None, marker: int, replaced: VersionVector | None) -> tuple[Actor, int]:
         """Also returns the marker. `marker` 0: this store cannot vouch for it. `replaced` None: everything."""
@@ -448,7 +472,7 @@ class NewVersions:
         now_ms = self._clock.wall_ms()
         if record is not None and record.siblings and any(map(_spares_strings, changes)):
             # The strings that a patch spares must stay the last events of their actors.
-            spared = [one.actor for one in rules.spared_by_patch(record, now_ms)]
+            spared = [one.actor for one in spared_strings(record, now_ms, rules)]
             if actor in spared:
                 seen = {other: counter for other, counter in record.clock.items() if other not in spared}
                 actor = unobstructed(marker, record, seen) or self._epochs.mint()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.core.buckets import BucketProperties
-from quorate.core.causality.cell_events import Rules
+from quorate.core.causality.write_rules import Rules
 from quorate.core.changes import ASSIGN, Change
 from quorate.core.messages import Contested, EarlyResult, ForwardReply
 from quorate.core.pages.page_set import PageSet
