@@ -19,6 +19,7 @@ after a restart. Refusing to encode a large clock, because its key could not be 
 from __future__ import annotations
 
 from binascii import a2b_base64, b2a_base64
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -30,8 +31,8 @@ from quorate.core.causality.dotted_version_vectors import without_unread_strings
 from quorate.core.errors import CallerError
 from quorate.core.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX, ENDED_MAX
 from quorate.core.old_formats.events import is_format_1, renumbered_context
-from quorate.core.record import EMPTY_CONTEXT, Actor, Context, in_order
-from quorate.core.record_types import PARTIAL
+from quorate.core.record import EMPTY_CONTEXT, Context, in_order
+from quorate.core.record_types import PARTIAL, Mark
 
 _VERSION: Final = b"\x01"
 _CHECK_BYTES: Final = 4
@@ -61,18 +62,10 @@ def context_token(context: Context) -> bytes:
     if len(clock) > _ROOMY_ENTRIES_MAX or not in_order(clock) or context.unread:
         context = _canonical(context)
         clock = context.clock
-    shown, operations = context.shown, context.operations
+    shown = context.shown
     if shown is not None and len(clock) + len(shown) > CONTEXT_ENTRIES_MAX:
-        shown = shown[: CONTEXT_ENTRIES_MAX - len(clock)]
-    if context.since or context.unread:
-        fields = _encode(replace(context, marks=(), shown=shown))
-    elif operations:
-        fields = _encode((clock, context.time, context.key_hash, context.ended, (), shown, operations))
-    elif shown is not None:
-        fields = _encode((clock, context.time, context.key_hash, context.ended, (), shown))
-    else:
-        fields = _encode((clock, context.time, context.key_hash, context.ended))
-    payload = _VERSION + (_with_marks(context, shown, fields) if context.marks else fields)
+        context = replace(context, shown=shown[: CONTEXT_ENTRIES_MAX - len(clock)])
+    payload = _VERSION + (_with_marks(context) if context.marks else _encoded(context, ()))
     packed: bytes = payload + _checksum(payload)
     return _base64(packed)[: (4 * len(packed) + 2) // 3].translate(_TO_URL)  # The slice drops the padding.
 
@@ -103,18 +96,23 @@ def decode_context(token: str | bytes) -> Context:
     return renumbered_context(context) if is_format_1(payload[1:]) else context
 
 
-def _with_marks(context: Context, shown: tuple[Actor, ...] | None, without: bytes) -> bytes:
+def _encoded(context: Context, marks: Sequence[Mark]) -> bytes:
+    """Trailing fields that have their defaults are left out, to keep usual tokens short."""
+    shown, operations, since, unread = context.shown, context.operations, context.since, context.unread
+    fields = (context.clock, context.time, context.key_hash, context.ended, marks, shown, operations, since, unread)
+    count = 9 if since or unread else 7 if operations else 6 if shown is not None else 5 if marks else 4
+    return _encode(fields[:count])
+
+
+def _with_marks(context: Context) -> bytes:
     """The encoded context, with as many of its latest marks as fit into a token, and `PARTIAL` for the rest."""
     marks = sorted(context.marks, key=lambda mark: (-mark.time, mark.actor, mark.run))
-    rest: tuple[object, ...] = (shown, context.operations) if context.operations else () if shown is None else (shown,)
-    if context.since or context.unread:
-        rest = (shown, context.operations, context.since, context.unread)
     while True:
-        encoded = _encode((context.clock, context.time, context.key_hash, context.ended, marks, *rest))
+        encoded = _encoded(context, marks)
         if 4 * (len(_VERSION) + len(encoded) + _CHECK_BYTES + 2) <= 3 * CONTEXT_TOKEN_BYTES_MAX:
             return encoded
         if marks == [PARTIAL]:
-            return without
+            return _encoded(context, ())
         marks = [*marks[: (len(marks) - 1) * 3 // 4], PARTIAL]
 
 
