@@ -19,6 +19,10 @@ A delete with a context that runs during the plan can miss a value that the walk
 would win over that value in the new mode. So the tombstone is backdated to just after what its context covers, and
 its `expiry_ms` holds the time of the delete, from which `grace` counts.
 
+A retried put can have several attempts. All stay, with the lifetime that readers see, because the second round of one
+may remove the others. If a late attempt would beat the latest value, that value gets a later time. A second round
+during the plan is therefore always a new event, which no replica can have dropped for that time.
+
 An empty bucket can also change without a plan. The ring first lists it as `switching`, which gives its writes the
 rules of READ_OLD. If it is still empty when every member uses that ring, there is nothing to walk, and it switches.
 
@@ -29,10 +33,14 @@ bucket); writing the surviving value again (that event could outlive a concurren
 
 from __future__ import annotations
 
+from operator import attrgetter
+
 from msgspec.structs import replace
 
 from quorate.core.buckets import Conflicts
-from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, winner
+from quorate.core.causality.dotted_version_vectors import representatives, resolve_last_write_wins, winner
+from quorate.core.causality.hybrid_logical_clock import TIME_MAX
+from quorate.core.cells import COUNTER, shown_type
 from quorate.core.generations import generation_of
 from quorate.core.limits import ENDED_MAX
 from quorate.core.record import Record, Sibling
@@ -48,23 +56,33 @@ def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
     if conflicts != "siblings":
         return resolve_last_write_wins(record)
     found = generation_of(record, now_ms)
-    live = found.siblings
-    dots = [sibling.dot for sibling in live]
-    if not live or winner(record.siblings).dot in dots:
+    if not found.siblings or winner(record.siblings).dot == found.siblings[-1].dot:
         return record
-    # An expired string may be what ends an earlier generation of the cells.
-    kept = [sibling for sibling in record.siblings if sibling.dot in dots or sibling.time < found.since]
-    stored = sorted([sibling for sibling in kept if sibling.dot in dots], key=lambda one: dots.index(one.dot))
-    heir = _inheriting(stored, [sibling for sibling in record.siblings if sibling not in kept])
-    return Record(record.clock, [heir if sibling.dot == heir.dot else sibling for sibling in kept], record.cells)
+    dots = [sibling.dot for sibling in found.siblings]
+    shows_string = shown_type(found.siblings, found.cells) == COUNTER
+    kept: list[Sibling] = []
+    dropped: list[Sibling] = []
+    latest: list[Sibling] = []
+    for one, shown in zip(record.siblings, representatives(record.siblings), strict=True):
+        if one.time < found.since:  # An expired string may be what ends an earlier generation of the cells.
+            kept.append(one)
+        elif shown.dot in dots and (one is shown or (shows_string and 0 < one.operation == shown.operation)):
+            attempt = replace(one, kind=shown.kind, expiry_ms=shown.expiry_ms)
+            (latest if shown.dot == dots[-1] else kept).append(attempt)
+        else:
+            dropped.append(one)
+    if shows_string and winner(kept + latest) in kept:
+        latest[0] = replace(latest[0], time=min(winner(kept).time + 1, TIME_MAX))
+    standing = {0, *[one.operation for one in found.siblings]}
+    inherited = [one for sibling in dropped for one in (*sibling.ends, sibling.operation) if one not in standing]
+    siblings = sorted(kept + [_inheriting(one, inherited) for one in latest], key=attrgetter("dot"))
+    return record if siblings == record.siblings else Record(record.clock, siblings, record.cells)
 
 
-def _inheriting(live: list[Sibling], dropped: list[Sibling]) -> Sibling:
-    """The latest of `live`, with the operation ids of `dropped`: another attempt at such a write may still arrive.
+def _inheriting(heir: Sibling, operations: list[int]) -> Sibling:
+    """`heir`, which also ends the `operations` of dropped siblings: another attempt at such a write may still arrive.
 
     Its own ids stay in front, so that this form of the sibling wins when it is merged with the earlier one.
     """
-    heir, standing = live[-1], {0, *[sibling.operation for sibling in live]}
-    inherited = [one for sibling in dropped for one in (*sibling.ends, sibling.operation)]
-    ended = dict.fromkeys([*heir.ended, *[one for one in inherited if one not in standing]])
+    ended = dict.fromkeys([*heir.ended, *operations])
     return replace(heir, ended=tuple(ended)[: max(ENDED_MAX, len(heir.ended))])

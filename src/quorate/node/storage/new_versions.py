@@ -402,7 +402,8 @@ class NewVersions:
         if event is not None:
             cells = sent.cells
             marks = told.marks if writes_level_2(here, self._view.level) else ()
-            if event.time <= told.time or not set(told.ended).issubset(event.ended) or marks:
+            may_lose = event.time <= told.time or self._view.bucket_of(key).converting  # See `core.conversion`.
+            if may_lose or not set(told.ended).issubset(event.ended) or marks:
                 event = replace(event, operation=own.operation, ended=latest_of(event.ended + told.ended))
                 after = max(event.time, told.time, context_of(here).time)
                 event, marker = self._gone_on(event, marker, after, here.clock)
