@@ -32,11 +32,21 @@ ASK_ANOTHER: Final = 4
 class GetTally:
     """Answers to one get. `unasked` are replicas held in reserve, nearest first."""
 
-    __slots__ = ("answers", "awaited", "bodies", "decided", "digests", "needed", "unasked", "unknowing")
+    __slots__ = (
+        "answers",
+        "awaited",
+        "bodies",
+        "decided",
+        "digests",
+        "needed",
+        "needed_for_absence",
+        "unasked",
+        "unknowing",
+    )
 
     def __init__(self, needed: int, asked: list[int], unasked: list[int]) -> None:
         assert needed >= 1
-        self.needed = needed
+        self.needed = self.needed_for_absence = needed
         self.awaited = asked
         self.unasked = unasked
         self.answers: dict[int, int] = {}
@@ -101,7 +111,7 @@ class GetTally:
 
     def proves_absence(self) -> bool:
         """Have R replicas answered that would know if there were a value?"""
-        return sum(member not in self.unknowing for member in self.answers) >= self.needed
+        return sum(member not in self.unknowing for member in self.answers) >= self.needed_for_absence
 
     def hear_more(self) -> int:
         """After DONE, if the answers hold no value and prove no absence: another answer is needed, and FAIL if there is

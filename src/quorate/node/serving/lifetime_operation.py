@@ -97,6 +97,7 @@ class LifetimeOperation:
         if turn is not None and turn.agreed_digest(r) != NO_PREVIOUS:
             r = 1
         get = GetOperation(coordinator, bucket, placement, key, r, self._left_ms())
+        get.needed_for_absence = min(r, bucket.properties.r_before_write)
         get.start(lambda result: self._on_read(get, bucket, placement, result))
 
     def _on_read(

@@ -366,3 +366,12 @@ def test_a_longer_lifetime_wins_over_many_shorter_ones(once: str, often: str, se
     assert seconds - 30 * (seconds > 0) <= cluster.call(cluster.second, "TTL b:k") <= seconds
     cluster.call(cluster.second, "EXPIRE b:k 50")
     assert 40 < cluster.call(cluster.first, "TTL b:k") <= 50
+
+
+@pytest.mark.parametrize(("line", "reply"), [("PEXPIRE b:k 100", 0), ("PERSIST b:k", 0), ("GETEX b:k PX 100", None)])
+def test_a_node_without_a_replica_finds_no_key_while_a_replica_is_down(line: str, reply: object) -> None:
+    cluster = Cluster()
+    cluster.kill(cluster.second)
+    assert cluster.call(cluster.fallback, line) == reply
+    cluster.kill(cluster.first)
+    assert str(cluster.call(cluster.fallback, line)).startswith("UNAVAILABLE")
