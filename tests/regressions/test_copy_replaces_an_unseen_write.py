@@ -34,7 +34,8 @@ def fields(count: int) -> str:
 def outcomes(cluster: Cluster, creation: str, other: str, read: str) -> set[tuple[Any, ...]]:
     """The replies of `COPY @a @` and `other`, and of a later `read`, at each distance between the two."""
     found = set()
-    for number, (delay_ms, node) in enumerate(product(range(16), (cluster.second, cluster.fallback))):
+    delays_ms = range(28 if isinstance(cluster, SlowLink) else 16)
+    for number, (delay_ms, node) in enumerate(product(delays_ms, (cluster.second, cluster.fallback))):
         cluster.call(cluster.first, on_key(number, creation))
         sent = (4, cluster.first, on_key(number, "COPY @a @")), (delay_ms, node, on_key(number, other))
         replies = [*race(cluster, *sent), cluster.call(cluster.first, on_key(number, read))]
@@ -83,6 +84,72 @@ def test_a_large_copy_loses_to_a_put_at_another_replica(conflicts: str) -> None:
         replies.add(race(cluster, copy, (number, cluster.second, on_key(number, "SET @ mine")))[0])
         assert cluster.call(cluster.first, on_key(number, "GET @")) == b"mine"
     assert replies == {0, 1}
+
+
+@KINDS
+@pytest.mark.parametrize("creation", ["SET @a x", fields(1), fields(300)], ids=["string", "hash", "long"])
+def test_a_copy_loses_to_a_put_at_a_replica_with_a_slow_clock(conflicts: str, creation: str) -> None:
+    cluster = SlowLink(f"conflicts={conflicts}")
+    cluster.ports[cluster.second].skew_ms = -3_000
+    found = outcomes(cluster, creation + "; wait 400", "SET @ mine", "GET @")
+    assert found == {(1, b"OK", b"mine"), (0, b"OK", b"mine")}
+
+
+@KINDS
+def test_a_large_copy_from_a_fast_clock_loses_to_a_put(conflicts: str) -> None:
+    cluster, replies = SlowLink(f"conflicts={conflicts}"), set()
+    cluster.call(cluster.first, on_key(0, fields(1_100)))
+    cluster.ports[cluster.first].skew_ms = 3_000
+    for number in range(56, 80):
+        copy = (0, cluster.first, on_key(0, "COPY @a ") + on_key(number, "@"))
+        replies.add(race(cluster, copy, (number, cluster.second, on_key(number, "SET @ mine")))[0])
+        assert cluster.call(cluster.first, on_key(number, "wait 300; GET @")) == b"mine"
+    assert replies == {0, 1}
+
+
+@pytest.mark.parametrize(("count", "delays_ms"), [(1_100, range(4)), (2, range(14, 24))])
+def test_a_large_copy_takes_turns_with_a_copy_at_another_coordinator(count: int, delays_ms: range) -> None:
+    cluster, found = Cluster(), set()
+    cluster.call(cluster.first, on_key(0, fields(1_100) + "; " + fields(count).replace("@a", "@b").replace(" f", " g")))
+    cluster.world.run(500)
+    cluster.cut(cluster.first, cluster.second)
+    for number in delays_ms:
+        target = on_key(number + 1, "@")
+        copies = (
+            (0, cluster.first, on_key(0, "COPY @a ") + target),
+            (number, cluster.second, on_key(0, "COPY @b ") + target),
+        )
+        found.add((*race(cluster, *copies), cluster.call(cluster.fallback, f"HLEN {target}")))
+    assert found <= {(1, 0, 1_100), (0, 1, count)}
+
+
+@KINDS
+@pytest.mark.parametrize("creation", ["SET @a x", fields(1), fields(1_100)], ids=["string", "hash", "large"])
+def test_a_copy_outlives_a_delete_at_a_node_with_a_fast_clock(conflicts: str, creation: str) -> None:
+    cluster = SlowLink(f"conflicts={conflicts}")
+    cluster.call(cluster.first, on_key(0, creation))
+    for number, (node, delete) in enumerate(product(cluster.nodes, ("DEL", "KV.DEL")), 1):
+        cluster.world.run(3_000)
+        for one, ports in cluster.ports.items():
+            ports.skew_ms = 3_000 * (one == node)
+        cluster.call(node, on_key(number, f"SET @ old; {delete} @"))
+        assert cluster.call(cluster.first, on_key(0, "COPY @a ") + on_key(number, "@")) == 1
+        assert cluster.call(cluster.first, on_key(number, "wait 50; EXISTS @")) == 1
+
+
+def test_a_copy_outlives_a_delete_that_has_not_arrived_from_another_region() -> None:
+    cluster: Any = Regions()
+    cluster.call(1, "KV.BUCKET b conflicts=lww; wait 2000")
+    cluster.call(1, on_key(0, "SET @a x; wait 500; SET @ old; DEL @"))
+    assert cluster.call(2, on_key(0, "COPY @a @")) == 1
+    assert [cluster.call(node, on_key(0, "wait 500; GET @")) for node in (1, 2)] == [b"x", b"x"]
+
+
+def test_a_copy_does_without_a_replica_that_does_not_answer() -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key(0, "SET @a x"))
+    cluster.muted = {cluster.second}
+    assert cluster.call(cluster.first, on_key(0, "COPY @a @")) == 1
 
 
 @KINDS

@@ -30,6 +30,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorate.core.causality.conditional_writes import is_conditional
 from quorate.core.cells import EXPIRY, SORTED_SET
 from quorate.core.changes import CLAIM_SOURCE, EXCHANGE, PATCH, REMOVE, REMOVE_SEEN, Change, adopts, keeps_lifetime
 from quorate.core.takes import RECEIPTS_KEPT_MS
@@ -59,10 +60,12 @@ CLAIM_LAPSED: Final = "another command has taken the key's turn, and nothing was
 
 
 def takes_turn(changes: tuple[Change, ...]) -> bool:
-    """True if these changes edit the old value, take it or a part of it, compare with a score, or set its lifetime."""
+    """True if these changes edit the old value, take it or a part of it, have a condition, or set its lifetime."""
     first = changes[0]
     if first.action in (PATCH, EXCHANGE, REMOVE) or keeps_lifetime(changes):
         return True
+    if adopts(changes):
+        return is_conditional(changes)
     return bool(first.conditions) and (first.name == EXPIRY or first.name[:1] == SORTED_SET)
 
 

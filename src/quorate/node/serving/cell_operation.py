@@ -23,9 +23,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorate.core.buckets import majority
-from quorate.core.causality import creations
 from quorate.core.causality.actor import ACTOR_MAX, remembers
-from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins
+from quorate.core.causality.conditional_writes import is_conditional
+from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
 from quorate.core.causality.missed_writes import FirstEvent, Reply, last_writer, need_no_read, replies_of
 from quorate.core.causality.taken_spans import shows_increments
 from quorate.core.causality.write_rules import Rules
@@ -98,6 +98,7 @@ class CellOperation:
         "_push",
         "_read_failure",
         "_read_records",
+        "_reads_all",
         "_rehearsals",
         "_requests",
         "_settled",
@@ -128,6 +129,8 @@ class CellOperation:
         self._read_failure: Failure | None = None
         self._read_records: list[Record] = []
         """What a fallback has read from others. A replica stores it."""
+        self._reads_all = False
+        """A conditional write reads all usable replicas, until one of them fails to answer."""
         self._usual_coordinator = 0
         """The other replica that changes this key, as far as this node can tell; 0: this node does."""
         self._rehearsals = 0
@@ -230,6 +233,7 @@ class CellOperation:
             if self._coordinator.view.level < TURNS_LEVEL or not any(map(takes_turn, self._changes)):
                 return False
             turn = self._turn = Turn(self._coordinator, self._key, WRITE)
+            self._reads_all = any(map(is_conditional, self._changes))
         elif self._held or not turn.is_stale():
             return False
         self._settled, self._read_failure, self._lasting = False, None, NO_PREVIOUS
@@ -242,7 +246,7 @@ class CellOperation:
         if turn is None or not self._requests:
             return
         if turn.is_held:
-            r = max(coordinator.view.bucket_of(key).properties.r_before_write, self._w())
+            r = max(coordinator.view.bucket_of(key).properties.r_before_write, self._w(), self._all_replicas())
             self._lasting = turn.agreed_digest(r)
             self._settled = self._lasting != NO_PREVIOUS
             self.start()
@@ -285,6 +289,27 @@ class CellOperation:
             return majority(len(placement.replicas))
         return 0
 
+    def _all_replicas(self) -> int:
+        """How many replicas the read needs in order to find each put that is under way; 0: it need not."""
+        if not (self._reads_all and self._has_turn()):
+            return 0
+        return sum(map(self._coordinator.peers.usable, self._coordinator.view.placement_of(self._key).replicas))
+
+    def _early_time(self) -> int:
+        return self._turn.early_time() if self._turn is not None and any(map(is_conditional, self._changes)) else 0
+
+    def _is_too_late(self, time: int) -> bool:
+        """True if the write needs another turn to have this HLC time. Call it when the requests have outcomes."""
+        if self._turn is None:
+            return False
+        is_met = any(type(one.outcome) is tuple and is_conditional(one.request.changes) for one in self._requests)
+        if self._turn.allows(time, is_met):
+            return False
+        self._settled = False
+        if is_met:
+            self._pages.rehearsal = None  # It would not test the condition again.
+        return True
+
     def _has_turn(self) -> bool:
         return self._turn is not None and self._turn.is_held
 
@@ -300,8 +325,8 @@ class CellOperation:
         if last is not None and is_own and (last.builds_on(record) or adapts(pages, last, record, rules, fanout)):
             return False
         self._rehearsals += 1
-        time, now_ms = new_versions.time_after(context_of(record).time), coordinator.ports.clock.wall_ms()
-        event = (actor, creations.time_of(self._changes, record, time, now_ms), now_ms)
+        now_ms = coordinator.ports.clock.wall_ms()
+        event = (actor, new_versions.time_of_event(record, now_ms, self._early_time()), now_ms)
         rehearsal = Rehearsal(record, self._changes[0], event, False)
         rehearsal.minted = 0 if actor == marker else actor
         rehearse(coordinator, pages, rehearsal, rules, self._requests[0], self._on_prepared)
@@ -440,14 +465,13 @@ class CellOperation:
         stored = None if found[2] == NO_PREVIOUS else storage.records.read(self._key)
         whole, marker = self._begin_write(found, rules, -1 if stored is None else len(stored[2]))
         write = whole.cells
-        if self._turn is not None and not self._turn.allows(write.event.time):
-            self._settled = False
-            return None, marker
         if self._handover is not None:
             self._handover.begin(write, found[0], self._pages.rehearsal, self._requests)
         has_increments = self._turn is not None and shows_increments(write.event)
         replies = replies_of(write, self._changes)
         any_refused = self._note(replies)
+        if self._is_too_late(write.event.time):
+            return None, marker
         if has_increments:
             placement = self._coordinator.view.placement_of(self._key)
             self._drains = barred_drains(placement, self._requests, self._lacks_majority)
@@ -481,7 +505,9 @@ class CellOperation:
     def _begin_write(self, found: Previous, rules: Rules, size_bytes: int = -1) -> tuple[RecordWrite, int]:
         coordinator = self._coordinator
         paging = (self._pages, coordinator.ports.options.page_fanout)
-        return coordinator.storage.new_versions.change_cells(found, self._changes, rules, paging, size_bytes)
+        return coordinator.storage.new_versions.change_cells(
+            found, self._changes, rules, paging, size_bytes, self._early_time()
+        )
 
     def _with_stored_pages(self, record: Record) -> Record:
         has_pages = is_paged(record) or bool(self._pages.shown)
@@ -557,7 +583,7 @@ class CellOperation:
     def _read(self, bucket: BucketView, placement: Placement) -> None:
         """Read what was acknowledged before, and start again."""
         w, left_ms = self._w(), self._left_ms()
-        r = max(bucket.properties.r_before_write, w, self._majority(placement))
+        r = max(bucket.properties.r_before_write, w, self._majority(placement), self._all_replicas())
         r = min(r + (not placement.coordinates), bucket.n)
         # If the read needs more nodes than the write, it leaves time for a write without it.
         get = GetOperation(self._coordinator, bucket, placement, self._key, r, -(-left_ms // 2) if r > w else left_ms)
@@ -568,6 +594,10 @@ class CellOperation:
         if isinstance(result, Failure):
             if result.kind != "unavailable" or self._left_ms() <= 1:
                 self._fail(result)
+                return
+            if self._all_replicas():
+                self._reads_all = False
+                self.start()
                 return
             # The bucket stays writable. If a node that stores the write knows more, the reply says so.
             self._read_failure = result

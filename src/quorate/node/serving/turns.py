@@ -110,6 +110,8 @@ class Turns:
             return TurnReply(number, _FENCED)
         if (key[0] << 8 | key[1]) in coordinator.filling.held_back:
             return TurnReply(number, _FENCED)  # It would refuse the write.
+        asked_time = message.until - (message.remaining_ms << LOGICAL_BITS)
+        coordinator.storage.hybrid_clock.observe(asked_time, coordinator.ports.clock.wall_ms())
         now_ms = coordinator.ports.clock.monotonic_ms()
         asked = Grant(member, number, key, message.kind, message.since_ms, message.until)
         asked.is_target = message.is_target
@@ -182,6 +184,8 @@ class Turn:
         """Replicas were too slow, and the write cannot do without them."""
         self._ends_ms = self._asked_ms = 0.0
         self._hold_ms = self._version = self._until = self._after = self._contact_ms = self._silent_rounds = 0
+        self._time = 0
+        """The HLC time of the last request. The clock of each replica that has received it is later."""
         self._id = 0
         """Of the request in flight."""
         self._number = 0
@@ -234,8 +238,8 @@ class Turn:
         self._hold_ms = min(self._least_ms + int(round_trips * way_ms), HOLD_MAX_MS)
         self._version, self._asked_ms, self._is_spoilt = coordinator.view.version, now_ms, False
         self._contact_ms = peers.contact_changed_ms
-        time = coordinator.storage.new_versions.time_after(self._after)
-        self._until = min(time + (self._hold_ms << LOGICAL_BITS), TIME_MAX)
+        self._time = coordinator.storage.new_versions.time_after(self._after)
+        self._until = min(self._time + (self._hold_ms << LOGICAL_BITS), TIME_MAX)
         self._number = self._open(members, min(self._hold_ms, self._ends_ms - now_ms))
         self._asked = members
         message = TurnAsk(
@@ -388,9 +392,16 @@ class Turn:
     def spoil(self) -> None:
         self._is_spoilt = True
 
-    def allows(self, time: int) -> bool:
+    def early_time(self) -> int:
+        """For a conditional write (`core.causality.conditional_writes`); 0: there is none.
+
+        If an earlier turn has expired, only a second request is certain to be later than its holder's write.
+        """
+        return self._time if self.is_held and (self._after or not self.needs_receipts) else 0
+
+    def allows(self, time: int, is_conditional: bool = False) -> bool:
         """May the write have this HLC time? If not, the turn is stale."""
-        if self.is_held and time > self._until:
+        if self.is_held and time > (self._time if is_conditional else self._until):
             self._after, self._is_spoilt = time, True
             return False
         return True

@@ -15,10 +15,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.core.causality import creations
 from quorate.core.causality.actor import member_of, remembers, unobstructed, vouches
 from quorate.core.causality.cell_events import writes_level_2
 from quorate.core.causality.cells import before_each, unseen_cells
+from quorate.core.causality.conditional_writes import can_follow
 from quorate.core.causality.dotted_version_vectors import (
     NAMED_PUTS_LEVEL,
     as_blind,
@@ -459,11 +459,12 @@ class NewVersions:
         rules: Rules,
         paging: tuple[PageSet, int],
         size_bytes: int = -1,
+        early_time: int = 0,
     ) -> tuple[RecordWrite, int]:
         """Begin an event that applies `requests` to the record that was `found`. Also returns its marker.
 
         `paging`: the key's pages and the fanout. `size_bytes`: of the record as it is stored; -1: not known.
-        Raises `Overloaded` if no epoch is at hand, `StorageError`.
+        `early_time`: as in `time_of_event`. Raises `Overloaded` if no epoch is at hand, `StorageError`.
         """
         record, marker, _ = found
         changes = [change for changes in requests for change in changes]
@@ -477,8 +478,14 @@ class NewVersions:
             if actor in spared:
                 seen = {other: counter for other, counter in record.clock.items() if other not in spared}
                 actor = unobstructed(marker, record, seen) or self._epochs.mint()
-        time = creations.time_of(requests, record, self._hybrid_clock.tick(now_ms, context_of(record).time), now_ms)
+        time = self.time_of_event(record, now_ms, early_time)
         return RecordWrite(paging[0], record, changes, (actor, time, now_ms), rules, paging[1], size_bytes), marker
+
+    def time_of_event(self, record: Record | None, now_ms: int, early_time: int) -> int:
+        """The present HLC time, or if possible the `early_time` of a conditional write (0: none)."""
+        if early_time and can_follow(record, early_time, now_ms):
+            return early_time
+        return self._hybrid_clock.tick(now_ms, context_of(record).time)
 
     def time_after(self, time: int) -> int:
         """An HLC time for an event that follows one at `time`."""

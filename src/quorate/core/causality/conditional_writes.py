@@ -1,0 +1,40 @@
+"""Writes of an always-writable bucket that depend on the whole key, such as COPY without REPLACE.
+
+The coordinator checks the condition in its turn. But a SET takes no turn, and any replica can coordinate it. The later
+time then wins, or decides what GET shows. So a conditional write must be earlier than each SET that it has not seen:
+
+1. The request for the turn carries an HLC time, and moves the replicas' clocks past it.
+2. The coordinator then reads all usable replicas, not only a majority.
+3. The write gets the time of step 1.
+
+Whatever the wall clocks show, a replica has coordinated a SET either before step 2, or with a later time.
+
+Rejected: setting the time back by a fixed amount. A replica with a slow clock still loses its SET, and the write loses
+to a delete that another region has acknowledged before.
+"""
+
+from __future__ import annotations
+
+from quorate.core.causality.dotted_version_vectors import context_of
+from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.cells import lifetime_cells
+from quorate.core.changes import ONLY_IF_ABSENT, Change, adopts
+from quorate.core.pages import adoption
+from quorate.core.record_types import Lifetime, Record
+
+
+def is_conditional(changes: tuple[Change, ...]) -> bool:
+    return changes[0] == ONLY_IF_ABSENT or (adopts(changes) and adoption.is_conditional(changes[1]))
+
+
+def can_follow(record: Record | None, time: int, now_ms: int) -> bool:
+    """True if an event on `record` may have this earlier HLC time. A value from before an expiry would end with it."""
+    if record is None:
+        return True
+    ends = [one.expiry_ms for one in record.siblings]
+    for cell in lifetime_cells(record.cells):
+        if isinstance(cell.value, Lifetime):
+            ends.append(cell.value.expiry_ms)
+        elif isinstance(cell.value, int):
+            ends.append(abs(cell.value))
+    return time > context_of(record).time and not any(time >> LOGICAL_BITS < end <= now_ms for end in ends)
