@@ -59,8 +59,11 @@ class Calls:
         session = self.sessions[self.count % len(self.sessions)]
         self.count += 1
         session.connection.data_received(asked.payload(1_000.0, self.cluster.world.now_ms))
-        self.cluster.world.run(20)
-        (reply,) = session.replies()
+        for _ in range(250):
+            self.cluster.world.run(20)
+            if replies := session.replies():
+                break
+        (reply,) = replies
         if not asked.accepts(reply):
             raise reply_error(str(reply))
         if self.count == self.last:

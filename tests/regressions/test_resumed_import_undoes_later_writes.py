@@ -50,8 +50,11 @@ class Calls:
         self.count += 1
         session = self.sessions[self.count % len(self.sessions)]
         session.connection.data_received(command.payload(1_000.0, self.cluster.world.now_ms))
-        self.cluster.world.run(20)
-        (reply,) = session.replies()
+        for _ in range(250):
+            self.cluster.world.run(20)
+            if replies := session.replies():
+                break
+        (reply,) = replies
         if str(reply).startswith("UNKNOWN"):
             raise OutcomeUnknown(str(reply))
         if not command.accepts(reply):

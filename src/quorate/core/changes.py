@@ -108,6 +108,12 @@ DELETE: Final = (Change(CLEAR, b""),)
 ONLY_IF_ABSENT: Final = Change(REMOVE, LIST, None, IF_ABSENT)
 """As the first change of a request in an always-writable bucket: take the key's turn, and refuse the request with
 `WrongType` if the key exists. It changes nothing, and no key there is a list. Coordinators of all releases do this."""
+CONTINUED: Final = b""
+"""The answer to `only_if_continued` from a coordinator that has checked it. It is false, because nothing is removed."""
+NOT_CONTINUED: Final = (
+    "this collection has expired, or clients have removed or replaced it, since its first part was written. The key "
+    "may hold only some of its members; import the whole collection again to replace it"
+)
 NEW_STRINGS_LEVEL: Final = 6
 """The feature level that `new_string` needs."""
 KEEP: Final = Change(KEEP_LIFETIME, EXPIRY)
@@ -133,6 +139,22 @@ def place_in(change: Change) -> tuple[int, int]:
 def new_string(value: bytes, content_type: str) -> tuple[Change, ...]:
     """Create a string unless the key exists. Its lifetime does not apply to concurrent strings."""
     return ONLY_IF_ABSENT, Change(EXCHANGE, COUNTER + content_type.encode(), value)
+
+
+def only_if_continued(kind: bytes, time: int) -> Change:
+    """As the first change of a request: refuse it unless the collection that the key held at this HLC time still lives.
+
+    It changes nothing, but takes the key's turn and waits for a move. Coordinators up to release 0.6 do only that.
+    """
+    return Change(REMOVE, kind, time.to_bytes(8, "big"), IF_ABSENT)
+
+
+def continued_time(change: Change) -> int:
+    """The `time` of an `only_if_continued`; -1: it is another change."""
+    if change.action != REMOVE or change.conditions != IF_ABSENT:
+        return -1
+    value = change.value
+    return int.from_bytes(value, "big") if isinstance(value, bytes) and len(value) == 8 else -1
 
 
 def content_type_in(change: Change) -> str:

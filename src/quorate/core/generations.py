@@ -110,6 +110,12 @@ def has_expired(record: Record, now_ms: int) -> bool:
     return not lives(record, now_ms) and holds_values(record)
 
 
+def is_replaced_after(record: Record, time: int) -> bool:
+    """True if a delete, a string or a new generation is later than this HLC time, even beside concurrent members."""
+    begins = [cell.value.since for cell in lifetime_cells(record.cells) if isinstance(cell.value, Lifetime)]
+    return any(one > time for one in begins) or any(sibling.time > time for sibling in record.siblings)
+
+
 def generation_of(record: Record, now_ms: int) -> Generation:
     """What readers see at `now_ms`."""
     cells = record.cells

@@ -3,9 +3,12 @@
 Each part has the form of a typed value, with some of the members. The first part replaces what the key holds, and the
 others add to it. As in a scan, a member that exists from the first part to the last is in exactly one.
 
-A later part only continues a collection: the key must exist, and it keeps its lifetime. Otherwise the part could bring
-back some of a collection that has been deleted or has expired. After an interruption, the key may have been recreated,
-so it must have as many members as came before. Other parts accept fewer, because workers may already be popping.
+A later part names the collection that it continues, by the time of its first part. The key's coordinator checks that in
+the write itself (`only_if_continued`), and the key keeps its lifetime. So a part cannot bring back some of a collection
+that has been deleted or has expired, or join a new one. Clients may remove members: workers may already be popping.
+
+In an always-writable bucket, another node can coordinate a delete at the same moment, which would leave only the part.
+So the check is repeated after the write.
 """
 
 from __future__ import annotations
@@ -16,13 +19,14 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from quorate.core.cells import EXPIRY, LIST, STREAM
-from quorate.core.changes import ASSIGN, IF_UNCHANGED, Change
+from quorate.core.changes import CONTINUED, NOT_CONTINUED, Change, only_if_continued
 from quorate.core.errors import CallerError
+from quorate.core.keyspace import is_same_key
 from quorate.core.limits import MIB
-from quorate.core.operations import FORGOTTEN
+from quorate.core.operations import FOREIGN_CONTEXT, FORGOTTEN
 from quorate.core.pages import layout
 from quorate.core.pages.members import Members
-from quorate.core.record import Cell, Cells, Sibling
+from quorate.core.record import Cell, Cells, Context, Sibling
 from quorate.core.store import Failure, GetResult, PutRequest
 from quorate.data import paged_reads, slices
 from quorate.data.failures import Failed
@@ -37,13 +41,6 @@ _PART_MEMBERS: Final = 4_096
 _PART_BYTES: Final = MIB
 _STEP: Final = 4
 """Members that are read at once. Each may have megabytes."""
-_CONDITIONAL_ATTEMPTS: Final = 3
-"""In a register. After these, a part is written without a condition, or busy clients could hold it off for ever."""
-_ENDS_SOON_MS: Final = 10_000
-_GONE: Final = (
-    "the earlier parts of this collection are gone: it has expired, or clients have removed them. The key was left as "
-    "it is; import the whole collection again to replace it"
-)
 
 
 class Part(NamedTuple):
@@ -92,33 +89,51 @@ def _stream_part(members: Members, cursor: bytes) -> tuple[Cells, bytes]:
     return entries + members.named(HEAD), cursor or after
 
 
-async def put(session: Session, request: PutRequest, members_before: int, is_retry: bool = False) -> None:
-    """Add the members of a later part. `members_before`: in all earlier parts.
+async def put(session: Session, request: PutRequest, members_before: int, is_retry: bool = False) -> bool:
+    """Add the members of a later part. Returns False if the coordinator could not check what the part continues.
 
+    `members_before`: in all earlier parts. `request.context`: that of the first part; None: of what the key holds now.
     A retry writes nothing if an earlier attempt was applied, because clients may have changed those members since.
     """
     if not is_typed(request.content_type):
         raise CallerError("a part needs the content type of a hash, list, set, sorted set or stream")
-    is_register = session.is_register((request.bucket, request.key))
-    whole = await slices.stepped(session, as_typed_put(request, session.now_ms(), is_register))
+    key = (request.bucket, request.key)
+    is_register = session.is_register(key)
+    whole = await slices.stepped(session, as_typed_put(replace(request, context=None), session.now_ms(), is_register))
     moved = (_moved(change, members_before) for change in whole.changes[1:] if change.name != EXPIRY)
     changes = await slices.collected(session, moved)
     if not changes:
-        return
+        return True
     kind = whole.changes[0].name
-    for attempts_left in reversed(range(1 + (_CONDITIONAL_ATTEMPTS if is_register else 0))):
-        found, is_continued = await _read(
-            session, (whole.bucket, whole.key), kind, members_before if is_retry else min(1, members_before)
-        )
-        if is_retry and await _was_added(session, whole, changes):
-            return
-        if not is_continued:
-            raise Failed(Failure("unknown", FORGOTTEN) if is_retry else Failure("caller", _GONE))
-        write = replace(whole, changes=(*changes, *_lifetime(session, whole, found)))
-        if attempts_left:
-            write = replace(write, condition=IF_UNCHANGED, context=found.context)
-        if (await session.put(write)).done:
-            return
+    found, has_enough = await _read(session, key, kind, members_before if is_retry else min(1, members_before))
+    if not found.found and not members_before and request.context is None:
+        await session.put(replace(whole, changes=whole.changes[1:]))  # Only this part gives the key a lifetime.
+        return True
+    condition = only_if_continued(kind, _time_of_first(session, request.context or found.context, found))
+    if not (is_retry and await _was_added(session, whole, changes)):
+        if not has_enough:
+            raise Failed(Failure("unknown", FORGOTTEN) if is_retry else Failure("caller", NOT_CONTINUED))
+        is_checked = await _write(session, whole, (condition, *changes), is_retry)
+        if is_register:
+            return is_checked
+    return await _write(session, whole, (condition,), is_retry)
+
+
+def _time_of_first(session: Session, first: Context, found: GetResult) -> int:
+    """Raises `CallerError` if `first` is of another key, or the bucket was deleted or loaded since."""
+    if first.key_hash != found.context.key_hash and session.workspace is None:
+        raise CallerError(NOT_CONTINUED if is_same_key(first.key_hash, found.context.key_hash) else FOREIGN_CONTEXT)
+    return first.time
+
+
+async def _write(session: Session, whole: PutRequest, changes: tuple[Change, ...], is_retry: bool) -> bool:
+    """True if the coordinator has checked the condition, which is the first of `changes`."""
+    try:
+        return (await session.put(replace(whole, changes=changes))).outcomes[0] == CONTINUED
+    except Failed as error:
+        if is_retry and error.failure.kind == "caller":  # An earlier attempt may have been applied.
+            raise Failed(replace(error.failure, kind="unknown")) from None
+        raise
 
 
 async def _read(session: Session, key: Key, kind: bytes, members_before: int) -> tuple[GetResult, bool]:
@@ -135,15 +150,6 @@ async def _read(session: Session, key: Key, kind: bytes, members_before: int) ->
         with suppress(Failed):  # After a write with a low `w` or with fallbacks, few replicas may have the last part.
             return await judged(await session.get(key, session.store.bucket_properties(key[0]).n))
     return result
-
-
-def _lifetime(session: Session, whole: PutRequest, found: GetResult) -> list[Change]:
-    """Only a part that creates the key gives it a lifetime."""
-    if not found.found:
-        return [change for change in whole.changes[-1:] if change.name == EXPIRY]
-    if 0 < found.own_expiry_ms < session.now_ms() + _ENDS_SOON_MS:
-        return [Change(ASSIGN, EXPIRY, found.own_expiry_ms)]  # If the key expires before the write, so does the part.
-    return []
 
 
 async def _was_added(session: Session, whole: PutRequest, changes: list[Change]) -> bool:

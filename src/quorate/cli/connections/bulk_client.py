@@ -17,9 +17,15 @@ from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.core.buckets import TTL_S_MAX
-from quorate.core.errors import CallerError
+from quorate.core.errors import CallerError, OutcomeUnknown, Unavailable
 from quorate.core.keyspace import canonical_name, slot_of_name
 from quorate.core.pages.members import TOO_LARGE_FOR_ONE_VALUE
+
+_COUNTS = {"hash": b"HLEN", "list": b"LLEN", "set": b"SCARD", "sorted-set": b"ZCARD", "stream": b"XLEN"}
+_TOO_FEW = (
+    "the key has fewer members than were imported: it has expired, or clients have removed members or replaced it. "
+    "Import the whole collection again to replace it"
+)
 
 
 class ClusterAccess:
@@ -112,6 +118,7 @@ class BucketSink:
         self._bucket = bucket
         self._exact_expiry = NewOption(b"PXAT")
         self._retry = NewOption(b"RETRY")
+        self._context = NewOption(b"CTX")
 
     async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
         """See `importer.Sink`. Raises `CallerError`, `Unavailable`, `OutcomeUnknown`."""
@@ -124,8 +131,11 @@ class BucketSink:
         lifetime = _lifetime_option(value.expires_ms, exact)
         if value.members_before:
             words = [b"%d" % value.members_before, value.content_type.encode(), value.data, *lifetime]
-            put = partial(self._put_part, key, *words)
-            await (self._retry.send(put) if age_ms and not self._staged else put())  # No client writes a staged bucket.
+            put = partial(self._put_part, key, words, context)
+            # No client writes a staged bucket.
+            is_checked = await (self._retry.send(put) if age_ms and not self._staged else put())
+            if not is_checked and not self._staged:
+                await self._require_members(key, value)
             return ""
         command = commands.put_command(
             self._bucket, key, value.data, operation, context, None, None, value.content_type, None, False
@@ -136,10 +146,32 @@ class BucketSink:
         reply: bytes = await self._calls.execute(self._directed(_extended(command, *lifetime)), self._bucket, None)
         return reply.decode("ascii")
 
-    async def _put_part(self, key: bytes, *words: bytes) -> None:
-        command = _command(b"KV.PUTPART", self._bucket, key, bytes, *words)
-        command.safety = Safety.ONCE  # The importer repeats it, as a retry.
-        await self._calls.execute(self._directed(command), self._bucket, None)
+    async def _put_part(self, key: bytes, words: list[bytes], context: str | None, *retry: bytes) -> bool:
+        """True if the node has checked that the part continues the collection of `context`."""
+
+        async def send(option: bytes = b"") -> bool:
+            naming = [option, context.encode()] if option and context else []
+            command = _command(b"KV.PUTPART", self._bucket, key, bytes, *words, *retry, *naming)
+            command.safety = Safety.ONCE  # The importer repeats it, as a retry.
+            return await self._calls.execute(self._directed(command), self._bucket, None) == b"OK" and bool(naming)
+
+        return await (self._context.send(send) if context else send())
+
+    async def _require_members(self, key: bytes, part: Value) -> None:
+        """Raises `CallerError` unless the key has as many members as all parts so far."""
+        kind = part.content_type.removeprefix("application/vnd.quorate.").removesuffix("+json")
+        if kind not in _COUNTS:
+            return
+        document = json.loads(part.data)
+        # Each part of a stream counts its head, beside at least one entry.
+        added = len(document.get("entries", ()) if kind == "stream" else document)
+        wanted = added + part.members_before // (2 if kind == "stream" else 1)
+        try:
+            size = await self._calls.execute(_command(_COUNTS[kind], self._bucket, key, int), self._bucket, None)
+        except Unavailable as error:
+            raise OutcomeUnknown(f"the part is stored, but the key cannot be read: {error}") from None
+        if size < wanted:
+            raise CallerError(_TOO_FEW)
 
     async def ttl_ms(self) -> int:
         """See `importer.Sink`."""

@@ -8,8 +8,8 @@ resumed import) is the same write, and does not replace what clients have writte
 whether such a row was stored, its key stays as it is, and the row is reported as rejected.
 
 Every run gives the values of a key the same lifetimes (`lifetimes`). Once the bucket's `ttl` has ended a key, its
-remaining siblings are left out. The node decides whether a later part of a collection can continue its key
-(`data.typed_parts`). After a rejected part, all later ones are rejected, also in later batches.
+remaining siblings are left out. A later part of a collection has the context of the first, and the node decides whether
+it continues the key (`data.typed_parts`). After a rejected part, all later ones are rejected, also in later batches.
 
 Rejected: a window of rows that moves with the oldest unfinished one. Requests would never pause between two batches,
 which costs a hundredth of the time, and the position would need a list of all that is done beyond it.
@@ -33,6 +33,7 @@ from quorate.cli.import_export.journal import FirstPart, Journal, Progress
 from quorate.cli.import_export.lifetimes import renewed
 from quorate.cli.import_export.rows import Rejected, Row, Rows
 from quorate.core.causality.context import decode_context, encode_context
+from quorate.core.changes import NOT_CONTINUED
 from quorate.core.errors import CallerError, Forbidden, OutcomeUnknown
 from quorate.core.limits import MIB
 from quorate.core.operations import FORGOTTEN
@@ -47,7 +48,7 @@ IN_DOUBT = (
     "this row may have been stored before an interruption, and clients may have changed its key since; the key was "
     "left as it is"
 )
-_NOT_CONTINUED = "an earlier part of this collection was rejected"
+_AFTER_REJECTED = "an earlier part of this collection was rejected"
 _FINAL = (FORGOTTEN, "an earlier attempt is stored beside a counter or collection")
 """Unknown outcomes that no later attempt can resolve. Nodes of release 0.6 reply with the second."""
 _COLLECTION_TYPES = "application/vnd.quorate."
@@ -67,6 +68,7 @@ class Sink(Protocol):
         """Replace what `context` covers, or with None all that `key` holds; gives the new context. Repeating it with
         the same `operation` is the same write. `age_ms`: how long ago it was first sent, or 0 if it was not.
 
+        A later part of a collection adds to the key. Its `context` is that of the first part, or empty.
         Raises `QuorateError`.
         """
         ...
@@ -184,46 +186,49 @@ class Importer:
                 if row.values[0].members_before:
                     parts.insert(0, row)
                     continue
-                error = await _try(self._put_first, row, rejected)
-                begun = self._begun_by(row, error is not None)
+                result = await _try(self._put_first, row, rejected)
+                begun = self._begun_by(row, result)
                 last_begun = last_begun or begun
-                if error is None or isinstance(error, _InDoubt):
+                if not isinstance(result, CallerError):
                     first = begun
                     break
-                rejected += [_rejected(part, _NOT_CONTINUED) for part in parts]
+                rejected += [_rejected(part, _AFTER_REJECTED) for part in parts]
                 parts = []
             # Without a first part, as in a file that was split, the others continue what the key holds.
             self._first_parts[key] = first or self._begun_by(rows[0])
             for part in parts:
-                if await _try(self._put_later_part, part, rejected):
+                if isinstance(await _try(self._put_later_part, part, rejected), Exception):
                     self._first_parts[key] = replace(self._first_parts[key], is_rejected=True)
             if last_begun and last_begun.is_rejected:
                 self._first_parts[key] = last_begun  # The next batch continues that row, and not an earlier one.
 
-    def _begun_by(self, row: Row, is_rejected: bool = False) -> FirstPart:
-        return FirstPart(row.key, row.values[0].expires_ms, is_rejected, self._journal.progress.sent_ms)
+    def _begun_by(self, row: Row, result: str | Exception = "") -> FirstPart:
+        """`result`: the context of its put, or why it was rejected."""
+        is_rejected, context = (False, result) if isinstance(result, str) else (True, "")
+        return FirstPart(row.key, row.values[0].expires_ms, is_rejected, self._journal.progress.sent_ms, context)
 
-    async def _put_first(self, row: Row) -> None:
+    async def _put_first(self, row: Row) -> str:
         if len(row.values) == 1 and row.values[0].content_type.startswith(_COLLECTION_TYPES):
-            await self._put_part(row, self._begun_by(row))
-        else:
-            await self._put(row)
+            return await self._put_part(row, self._begun_by(row))
+        await self._put(row)
+        return ""
 
-    async def _put_later_part(self, row: Row) -> None:
+    async def _put_later_part(self, row: Row) -> str:
         first = self._first_parts[row.key]
         if first.is_rejected:
-            raise CallerError(_NOT_CONTINUED)
-        await self._put_part(row, first)
+            raise CallerError(_AFTER_REJECTED)
+        return await self._put_part(row, first)
 
-    async def _put_part(self, row: Row, first: FirstPart) -> None:
+    async def _put_part(self, row: Row, first: FirstPart) -> str:
         value = replace(row.values[0], expires_ms=first.expires_ms)
         if first.expires_ms and first.expires_ms <= time.time() * 1000:
             # Clients may have extended the lifetime of a collection that this import has begun.
             if first.expires_ms <= first.sent_ms or await self._is_gone(row.key):
-                return
+                return ""
             if value.members_before:
                 value = replace(value, expires_ms=None)  # Nodes up to release 0.6 would assign it.
-        await self._put_value(row, value, operation_id(self._journal.progress.run, row.line), None)
+        context = first.context if value.members_before else None
+        return await self._put_value(row, value, operation_id(self._journal.progress.run, row.line), context)
 
     async def _put(self, row: Row) -> None:
         now_ms, progress = time.time() * 1000, self._journal.progress
@@ -254,6 +259,8 @@ class Importer:
             try:
                 return await self._sink.put(row.key, value, operation, context, age_ms)
             except OutcomeUnknown as error:
+                if NOT_CONTINUED in str(error):
+                    raise CallerError(NOT_CONTINUED) from None
                 if any(message in str(error) for message in _FINAL):
                     return None
                 sent_ms = sent_ms or now_ms
@@ -265,15 +272,14 @@ class Importer:
         return after
 
 
-async def _try(put: Callable[[Row], Awaitable[None]], row: Row, rejected: list[Rejected]) -> Exception | None:
+async def _try(put: Callable[[Row], Awaitable[str]], row: Row, rejected: list[Rejected]) -> str | Exception:
     try:
-        await put(row)
+        return await put(row)
     except Forbidden:
         raise  # It holds for all rows.
     except (CallerError, _InDoubt) as error:
         rejected.append(_rejected(row, str(error)))
         return error
-    return None
 
 
 def _depends_on_ttl(row: Row | Rejected) -> bool:

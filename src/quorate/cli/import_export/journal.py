@@ -34,6 +34,8 @@ class FirstPart(msgspec.Struct, frozen=True, gc=False):
     """True if this row or one of its later parts was rejected."""
     sent_ms: int = 0
     """When its batch was first sent."""
+    context: str = ""
+    """The reply to its put, with which later parts name what they continue. Empty: not known."""
 
 
 class Progress(msgspec.Struct):

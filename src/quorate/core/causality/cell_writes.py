@@ -25,6 +25,7 @@ from quorate.core.changes import (
     CHANGED,
     CLAIM_SOURCE,
     CLEAR,
+    CONTINUED,
     EXCHANGE,
     GET_AND_EXPIRE,
     IF_ABSENT,
@@ -34,6 +35,7 @@ from quorate.core.changes import (
     IF_PRESENT,
     IF_SCORE_WITHIN,
     KEEP_LIFETIME,
+    NOT_CONTINUED,
     PATCH,
     RAISE,
     RELEASE,
@@ -46,10 +48,11 @@ from quorate.core.changes import (
     Change,
     Outcome,
     content_type_in,
+    continued_time,
     place_in,
 )
 from quorate.core.errors import CallerError, WrongType
-from quorate.core.generations import holds_values
+from quorate.core.generations import holds_values, is_replaced_after
 from quorate.core.hyperloglog import REGISTERS
 from quorate.core.kept_lifetimes import KeptLifetime, lifetime_to_keep
 from quorate.core.limits import BYTES_PAGED_MAX, CELLS_BYTES_MAX, CELLS_MAX, MEMBERS_PAGED_MAX
@@ -285,8 +288,11 @@ class CellWrite:
         if action == EXCHANGE:
             return self._exchange(change)
         cells = self._at(name)
-        if change.conditions and not self._meets(change, cells):
-            return None
+        if change.conditions:
+            if (time := continued_time(change)) >= 0:
+                return self._continue(time)
+            if not self._meets(change, cells):
+                return None
         if name == read.EXPIRY and action == ASSIGN:
             return self._set_lifetime(change.value)
         if action in (SWAP_LIFETIME, GET_AND_EXPIRE):
@@ -372,6 +378,12 @@ class CellWrite:
             found = strings[-1].value
         self._set_lifetime(change.value)
         return found
+
+    def _continue(self, time: int) -> Outcome:
+        since = self.event.since
+        if not self._shown or since > time or is_replaced_after(self._record, time):
+            raise CallerError(NOT_CONTINUED)
+        return CONTINUED if since else None  # Feature level 1 and a transaction's copies have no generations.
 
     def _meets(self, change: Change, cells: list[Cell]) -> bool:
         conditions = change.conditions

@@ -28,8 +28,10 @@ from quorate.core.changes import (
     WITHDRAW,
     Change,
     Outcome,
+    continued_time,
 )
 from quorate.core.errors import CallerError, WrongType
+from quorate.core.generations import is_replaced_after
 from quorate.core.pages import layout
 from quorate.core.pages.excerpts import RecordWrite
 from quorate.core.pages.long_edits import LongEdit, scattered_per_step
@@ -84,12 +86,14 @@ def rehearsing(pages: PageSet, record: Record | None, rehearsal: Rehearsal, rule
 def adapts(pages: PageSet, rehearsal: Rehearsal, record: Record | None, rules: Rules, fanout: int) -> bool:
     """Make a finished rehearsal build on `record`, which has merged other writes since. They are concurrent with it.
 
-    False: they have changed too much, or have taken its dot.
+    False: they have changed too much, have taken its dot, or have ended the collection that it continues.
     """
     base, actor = rehearsal.base or Record({}, []), rehearsal.event[0]
     if record is None or rehearsal.outcomes is None or not descends(record.clock, base.clock):
         return False
     if record.clock.get(actor) != base.clock.get(actor):
+        return False
+    if (time := continued_time(rehearsal.changes[0])) >= 0 and is_replaced_after(record, time):
         return False
     if rehearsal.result is not None:
         try:
@@ -138,7 +142,7 @@ def _divided(
     Members go in the order of their names, so each page is rewritten about once. Removals go last, because a key that
     is empty in between loses its lifetime.
     """
-    begin = int(changes[0].action == CLEAR or changes[0] == ONLY_IF_ABSENT)
+    begin = int(changes[0].action == CLEAR or changes[0] == ONLY_IF_ABSENT or continued_time(changes[0]) >= 0)
     end = len(changes) - (changes[-1].name == EXPIRY)
     kind, actions = changes[begin].name[:1], dict[bytes, int]()
     runs: list[list[tuple[bool, bytes, int]]] = []

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from quorate.core.changes import EXCHANGE, PATCH, adopts, is_long
+from quorate.core.changes import ASSIGN, CLEAR, EXCHANGE, PATCH, adopts, is_long
 from quorate.core.limits import CHANGES_WAITING_MAX
 from quorate.core.store import Failure, GetRequest, PutRequest
 from quorate.core.turns import takes_data
@@ -156,6 +156,8 @@ def _together(waiting: list[WaitingRequest]) -> int:
 
     A notice or receipt names what the stored record holds (`core.takes`). So a GETDEL does not follow other writes in
     its step, and the requests that settle a take in doubt are done alone.
+
+    A put of a whole collection ends its step, so that the step's time names that collection (`only_if_continued`).
     """
     patches = count = 0
     has_others = False
@@ -170,4 +172,6 @@ def _together(waiting: list[WaitingRequest]) -> int:
                 has_others = True
             elif not takes_data(changes) or (has_others and changes[0].action == EXCHANGE):
                 return max(1, place)
+            if len(changes) > 1 and changes[0].action == CLEAR and changes[1].action == ASSIGN:
+                return place + 1
     return len(waiting)

@@ -11,8 +11,11 @@ from quorate.api.resp.command import READ, WRITE
 from quorate.api.resp.commands.kv import PXAT, with_exact_expiry
 from quorate.api.resp.options import flag, parse_options
 from quorate.core.buckets import TTL_S_MAX
+from quorate.core.causality.context import decode_context
+from quorate.core.errors import CallerError
 from quorate.core.keyspace import stored_bucket
 from quorate.core.ranges import COUNT_MAX
+from quorate.core.record import Context
 from quorate.core.store import PutRequest
 from quorate.data import typed_parts
 from quorate.data.lifetimes import follows_bucket
@@ -40,7 +43,7 @@ def encoded_part(part: typed_parts.Part | None, lifetimes: bool, resp3: bool) ->
 
 
 async def put_part(call: Call, arguments: list[bytes]) -> bytes:
-    """KV.PUTPART key members-before content-type value [TTL seconds | PXAT unix-ms] [RETRY] [STAGED generation]"""
+    """KV.PUTPART key members-before content-type value [CTX context] [TTL s | PXAT unix-ms] [RETRY] [STAGED id]"""
     before = integer(arguments[2], "the number of earlier members", 0, 1 << 48)
     kind, options = content_type(arguments[3], "the content type"), parse_options(arguments, 5, _PUT_OPTIONS)
     bucket, key = call.key(arguments[1])
@@ -48,14 +51,22 @@ async def put_part(call: Call, arguments: list[bytes]) -> bytes:
         require(call.account, Need.ADMIN)
         bucket = stored_bucket(bucket, options[b"STAGED"])
     ttl_ms = 1000 * options[b"TTL"] if b"TTL" in options else -1
-    request = PutRequest(bucket, key, arguments[4], kind, ttl_ms=ttl_ms)
+    request = PutRequest(bucket, key, arguments[4], kind, options.get(b"CTX"), ttl_ms=ttl_ms)
     if b"PXAT" in options:
         request = with_exact_expiry(request, options, call.now_ms())
-    await typed_parts.put(call, request, before, b"RETRY" in options)
-    return replies.bulk(b"OK")
+    is_checked = await typed_parts.put(call, request, before, b"RETRY" in options)
+    return replies.bulk(b"OK" if is_checked or request.context is None else b"UNCHECKED")
+
+
+def _first_context(token: bytes) -> Context:
+    context = decode_context(token)
+    if not context.time:
+        raise CallerError("CTX must be the context that KV.PUT has returned for the first part")
+    return context
 
 
 _PUT_OPTIONS: Final[dict[bytes, Convert]] = {
+    b"CTX": _first_context,
     b"TTL": integer_option("TTL (seconds)", 0, TTL_S_MAX),
     **PXAT,
     b"RETRY": flag,
@@ -64,5 +75,5 @@ _PUT_OPTIONS: Final[dict[bytes, Convert]] = {
 
 COMMANDS = [
     on_key("kv.getpart", get_part, 2, 4, "Read some members of a collection, for an export", READ, "kv"),
-    on_key("kv.putpart", put_part, 5, 10, "Add exported members to a collection", WRITE, "kv"),
+    on_key("kv.putpart", put_part, 5, 12, "Add exported members to a collection", WRITE, "kv"),
 ]

@@ -1,0 +1,175 @@
+"""KV.PUTPART read its key and then wrote it, and did not name the collection that it continued.
+
+So a part could outlive a DEL, join a recreated key, or undo an EXPIRE, and the import reported success.
+"""
+
+from __future__ import annotations
+
+from itertools import product
+from typing import Any
+
+import pytest
+
+from quorate.core.causality import cell_writes
+from quorate.core.changes import NOT_CONTINUED
+from quorate.core.errors import CallerError
+from quorate.core.operations import FOREIGN_CONTEXT
+from tests.regressions import test_resumed_import_splits_a_key as imports
+from tests.regressions.test_import_changes_lifetimes import in_parts
+from tests.regressions.test_import_reorders_siblings import Calls
+from tests.regressions.test_repeated_put_of_a_collection import EVERY_TYPE, KINDS, large
+from tests.unit.node.serving.test_kept_lifetimes import Cluster, race
+
+SET = "application/vnd.quorate.set+json"
+RECREATIONS = ["DEL @; SADD @ new", "PEXPIRE @ 5; wait 10; SADD @ new", f'KV.PUT @ ["new"] TYPE {SET}']
+
+
+def begin(cluster: Cluster, key: str, members: int = 200, options: str = "", kind: str = "set") -> tuple[str, str]:
+    """Write the first part. Returns the command for the second, without and with the context."""
+    media_type = SET.replace("set", kind)
+    context = cluster.call(cluster.first, f"KV.PUT {key} {large(kind, 0, members)} TYPE {media_type} {options}")
+    part = f"KV.PUTPART {key} {members} {media_type} {large(kind, members, 2 * members)}"
+    return part, f"{part} CTX {context.decode()}"
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+@pytest.mark.parametrize("level", [5, 6])
+@pytest.mark.parametrize("ending", ["DEL @", "PEXPIRE @ 1", "RENAME @ b:{k}"])
+def test_a_part_does_not_outlive_its_key(conflicts: str, level: int, ending: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}", level=level)
+    for delay_ms in range(12):
+        key = f"b:{{k}}{delay_ms}"
+        part = begin(cluster, key, (20, 300)[delay_ms % 2])[0]
+        race(cluster, (4, cluster.fallback, part), (delay_ms, cluster.first, ending.replace("@", key)))
+        assert cluster.call(cluster.second, f"SCARD {key}") == 0, delay_ms
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_a_delete_at_another_coordinator_leaves_no_part_that_was_acknowledged(conflicts: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    for delay_ms, members in product(range(14), (20, 300)):
+        key = f"b:{{k}}{delay_ms}-{members}"
+        part = begin(cluster, key, members)[1]
+        reply, _ = race(cluster, (2, cluster.first, part), (delay_ms, cluster.second, f"KV.DEL {key}"))
+        assert cluster.call(cluster.second, f"SCARD {key}") == 0 or NOT_CONTINUED in str(reply), key
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_a_part_that_is_stored_beside_a_delete_reports_it(conflicts: str) -> None:
+    cluster, left = Cluster(f"conflicts={conflicts}"), set[int]()
+    for delay_ms in range(14):
+        key = f"b:{{k}}{delay_ms}"
+        part = begin(cluster, key, 20)[1]
+        delete = f"KV.DEL {key} CTX {cluster.call(1, f'KV.GET {key}')[0].decode()}"  # It spares what it has not seen.
+        reply = str(race(cluster, (2, cluster.first, part), (delay_ms, cluster.second, delete))[0])
+        if reply.startswith("UNKNOWN") and NOT_CONTINUED in reply:
+            left.add(cluster.call(1, f"SCARD {key}"))
+    assert left == {20}
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("other_side", ["DEL b:k", *RECREATIONS[::2]])
+def test_no_part_follows_a_delete_on_the_other_side_of_a_partition(conflicts: str, other_side: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    part = begin(cluster, "b:k")[1]
+    cluster.on_both_sides(other_side.replace("@", "b:k"), "SADD b:k concurrent")
+    for retry in ("", " RETRY"):
+        assert isinstance(cluster.call(cluster.first, part + retry), Exception)
+    assert cluster.call(cluster.first, "SCARD b:k") <= 2
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_a_part_does_not_undo_an_expire(conflicts: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    for delay_ms in range(8):
+        key = f"b:{{k}}{delay_ms}"
+        part = begin(cluster, key, options="TTL 5")[0]
+        assert race(cluster, (2, cluster.fallback, part), (delay_ms, cluster.first, f"EXPIRE {key} 100")) == [b"OK", 1]
+        assert cluster.call(cluster.second, f"TTL {key}") > 90, delay_ms
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+@pytest.mark.parametrize("members", [1, 300])
+def test_a_part_does_not_join_a_new_collection(conflicts: str, members: int) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    for recreation in RECREATIONS:
+        part = begin(cluster, "b:k", members)[1]
+        assert str(cluster.call(cluster.second, f"{recreation.replace('@', 'b:k')}; {part}")).endswith(NOT_CONTINUED)
+        assert str(cluster.call(cluster.second, f"{part} RETRY")).startswith("UNKNOWN")
+        assert cluster.call(cluster.second, "SMEMBERS b:k") == [b"new"]
+
+
+def test_a_first_part_shares_no_event_with_a_new_collection() -> None:
+    cluster = Cluster()
+    lines = ["SADD b:k busy", f'KV.PUT b:k ["a"] TYPE {SET}', "DEL b:k", "SADD b:k new"]
+    context = race(cluster, *[(at / 10, cluster.first, line) for at, line in enumerate(lines)])[1].decode()
+    assert NOT_CONTINUED in str(cluster.call(cluster.first, f'KV.PUTPART b:k 1 {SET} ["b"] CTX {context}'))
+
+
+@pytest.mark.parametrize(("conflicts", "kind"), EVERY_TYPE)
+@pytest.mark.parametrize("retry", ["", "RETRY"])
+def test_a_part_continues_its_collection_whatever_the_key_held_before(conflicts: str, kind: str, retry: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}", "ttl=100")
+    for before in ("PING", "DEL b:k", "SET b:k text", "PEXPIRE b:k 5; wait 10; PING"):
+        cluster.call(cluster.second, before)
+        part = begin(cluster, "b:k", 300, kind=kind)[1]
+        assert cluster.call(cluster.fallback, f"EXPIRE b:k 50; {part} {retry}") == b"OK", before
+        assert cluster.call(cluster.second, f"{part} RETRY") == b"OK" and cluster.call(1, "TTL b:k") == 50
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_clients_may_remove_the_members_of_the_first_part(conflicts: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    part = begin(cluster, "b:k")[1]
+    assert cluster.call(cluster.second, f"SPOP b:k 199; {part}") == b"OK" and cluster.call(1, "SCARD b:k") == 201
+
+
+def test_a_part_needs_the_context_of_its_own_key() -> None:
+    cluster = Cluster()
+    absent = cluster.context()
+    part, other = begin(cluster, "b:k")[0], begin(cluster, "b:other")[1].split()[-1]
+    for context, error in ((other, FOREIGN_CONTEXT), (absent, "first part"), ("x", "malformed")):
+        assert error in str(cluster.call(1, f"{part} CTX {context}"))
+
+
+@pytest.mark.parametrize(("conflicts", "kind"), [one for one in EVERY_TYPE if one[0] == "none"])
+@pytest.mark.parametrize("members", [20, 300])
+def test_a_part_in_a_transaction_is_stored_unchecked(conflicts: str, kind: str, members: int) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    part = begin(cluster, "b:k", members, kind=kind)[1]
+    assert b"UNCHECKED" in cluster.call(1, f"MULTI; EXISTS b:k; {part}; EXEC")
+    assert f'"{2 * members}-0"'.encode() in cluster.call(1, "KV.GET b:k")[1][0][0]
+
+
+class CallsOfOlderNodes(Calls):
+    async def execute(self, asked: Any, *arguments: Any) -> Any:
+        if b"KV.PUTPART" in asked.head and b"CTX" in asked.head:
+            raise CallerError("syntax error: unknown option 'CTX'; there are: TTL, STAGED")
+        return await super().execute(asked, *arguments)
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+@pytest.mark.parametrize("older", ["", "node", pytest.param("coordinator", marks=pytest.mark.sources)])
+@pytest.mark.parametrize(("then", "rejected"), [("PING", 0), ("DEL c:k; SADD c:k new", 2)])
+def test_an_import_reports_a_recreated_key(tmp_path, monkeypatch, conflicts, older, then, rejected) -> None:
+    cluster = imports.Cluster(tmp_path, monkeypatch, conflicts)
+    if older == "coordinator":
+        monkeypatch.setattr(cell_writes, "continued_time", lambda change: -1)
+
+    class Interfering(CallsOfOlderNodes if older == "node" else Calls):
+        async def execute(self, asked: Any, *arguments: Any) -> Any:
+            if b"[200," in asked.head:
+                cluster.do(then)
+            return await super().execute(asked, *arguments)
+
+    cluster.load(in_parts(0, 4), Interfering, rejected=rejected)
+    assert cluster.do("SCARD c:k") == (400 if not rejected else 101 if older else 1)
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_a_resumed_import_does_not_continue_a_larger_new_collection(tmp_path, monkeypatch, conflicts: str) -> None:
+    cluster = imports.Cluster(tmp_path, monkeypatch, conflicts)
+    body = in_parts(0, 34)
+    cluster.interrupt(body, 32, 0)
+    cluster.do(f"KV.PUT c:k {large('set', 0, 4_000)} TYPE {SET}")
+    assert (cluster.run(body), cluster.do("SCARD c:k")) == (2, 4_000)
