@@ -120,7 +120,7 @@ class _Claim:
         self.is_source = is_source
         self.since_ms = since_ms
         self.turns = turns
-        self.holds_ms: float = HOLD_MS
+        self.holds_ms = HOLD_MS
 
 
 class Claims:
@@ -219,10 +219,10 @@ class Claims:
         claim, clock = self._claims[key], self._coordinator.ports.clock
 
         def on_result(result: PutResult | Failure) -> None:
-            claim.holds_ms = clock.monotonic_ms() - claim.since_ms + HOLD_MS
+            claim.holds_ms = int(clock.monotonic_ms() - claim.since_ms) + HOLD_MS
             reply(result)
 
-        claim.holds_ms = clock.monotonic_ms() - claim.since_ms + timeout_ms
+        claim.holds_ms = int(clock.monotonic_ms() - claim.since_ms) + timeout_ms
         return on_result
 
     def _grant(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> None:
