@@ -19,7 +19,7 @@ from quorate.core.limits import (
     RECORD_BYTES_MAX,
 )
 from quorate.core.ranges import Amount, Body
-from quorate.core.record_types import CellName, CellValue
+from quorate.core.record_types import CellName, CellValue, Context, VersionVector
 
 ASSIGN: Final = 0
 """Replace what the cell holds. Answered by `ADDED`, `CHANGED` or `UNCHANGED`."""
@@ -34,8 +34,8 @@ RAISE: Final = 3
 CLEAR: Final = 4
 """Remove everything that is there, of whatever type. The name is not used. Answered by 1 if there was anything."""
 EXCHANGE: Final = 5
-"""Replace everything by the string `value`, or by nothing if that is None. The name is empty, except in `new_string`.
-Answered by the string that was there, or None."""
+"""Replace everything by the string `value`, or by nothing if that is None. The name is empty, except in
+`string_with_type`. Answered by the string that was there, or None."""
 WITHDRAW: Final = 6
 """Remove `value`, which a client has read in the cell, or in a string if the name is `core.cells.COUNTER`, and has put
 elsewhere. What was added to a number since then stays. A value that was replaced since then stays as it is. Answered by
@@ -81,7 +81,7 @@ IF_LESS: Final = 8
 IF_KEY_PRESENT: Final = 16
 """If the key holds anything."""
 IF_UNCHANGED: Final = 32
-"""Of a whole put (`core.store.PutRequest`)."""
+"""Of a whole put (`core.store.PutRequest`), or of `only_if_unchanged`."""
 IF_SCORE_WITHIN: Final = 64
 """Of a `REMOVE` in a sorted set: if the score is between the two in `value`, or equal to one. From feature level 3."""
 
@@ -116,6 +116,8 @@ NOT_CONTINUED: Final = (
 )
 NEW_STRINGS_LEVEL: Final = 6
 """The feature level that `new_string` needs."""
+UNCHANGED_LEVEL: Final = 6
+"""The feature level that `only_if_unchanged` needs."""
 KEEP: Final = Change(KEEP_LIFETIME, EXPIRY)
 Changes = Annotated[tuple[Change, ...], Meta(max_length=CHANGES_MAX)]
 Outcome = Amount | Body | None
@@ -138,7 +140,16 @@ def place_in(change: Change) -> tuple[int, int]:
 
 def new_string(value: bytes, content_type: str) -> tuple[Change, ...]:
     """Create a string unless the key exists. Its lifetime does not apply to concurrent strings."""
-    return ONLY_IF_ABSENT, Change(EXCHANGE, COUNTER + content_type.encode(), value)
+    return ONLY_IF_ABSENT, string_with_type(value, content_type)
+
+
+def string_with_type(value: bytes, content_type: str) -> Change:
+    return Change(EXCHANGE, COUNTER + content_type.encode(), value)
+
+
+def only_if_unchanged(name: bytes, read: VersionVector) -> Change:
+    """As `ONLY_IF_ABSENT`, but it refuses if the string or member is gone, or has versions beyond `read`."""
+    return Change(REMOVE, name, msgspec.msgpack.encode(Context(read)), IF_UNCHANGED)
 
 
 def only_if_continued(kind: bytes, time: int) -> Change:
@@ -203,7 +214,8 @@ def _writes_string(changes: tuple[Change, ...]) -> bool:
     if last.action == PATCH:
         is_named = len(last.name) == 1 + _PLACE.size and last.name[:1] == COUNTER
         return len(changes) == 1 and is_named and place_in(last)[0] >= -1 and place_in(last)[1] <= RECORD_BYTES_MAX
-    return last.action == EXCHANGE and changes[:-1] in ((), DELETE)
+    is_guarded = len(changes) == 2 and changes[0].action == REMOVE and changes[0].conditions == IF_UNCHANGED
+    return last.action == EXCHANGE and (changes[:-1] in ((), DELETE) or is_guarded)
 
 
 def _is_possible(change: Change) -> bool:

@@ -8,18 +8,28 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from quorate.core.cells import HYPERLOGLOG, LIST, SORTED_SET, STREAM, score_of, value_of, values
-from quorate.core.changes import ASSIGN, IF_ABSENT, IF_UNCHANGED, REMOVE, Change
+from quorate.core.cells import COUNTER, HYPERLOGLOG, LIST, SORTED_SET, STREAM, score_of, value_of, values
+from quorate.core.changes import (
+    ASSIGN,
+    IF_ABSENT,
+    IF_UNCHANGED,
+    KEEP,
+    REMOVE,
+    UNCHANGED_LEVEL,
+    Change,
+    only_if_unchanged,
+    string_with_type,
+)
 from quorate.core.errors import CallerError
 from quorate.core.hyperloglog import estimate
 from quorate.core.pages.members import Members
 from quorate.core.record import Context
-from quorate.core.record_types import CellValue
+from quorate.core.record_types import CellValue, VersionVector
 from quorate.core.store import GetResult, PutRequest
 from quorate.data import paged_reads
 from quorate.data.keys import Key
 from quorate.data.lifetimes import string_put
-from quorate.data.session import Operation, Session
+from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.types import cells, generic
 from quorate.data.types.streams.stored import ID_MAX, Stream, id_text, parse_id
@@ -77,15 +87,18 @@ async def save_string(session: Session, key: Key, value: bytes, content_type: st
     """Replace the values that a reader has `seen`, or without a context create the key.
 
     False: nothing was written, because the key was created, deleted or given another type since. In a `conflicts=none`
-    bucket, any change counts, and in an `lww` bucket any new value. Elsewhere, a new value stays as a sibling.
+    bucket, any change counts, and in an `lww` bucket any new value or increment. Elsewhere, a new value stays as a
+    sibling.
     """
     session.database.check_value(value)
     found = await session.get_before_write(key)
     if found.collection is not None or found.found != (seen is not None):
         return False
     context = found.context if seen is None else seen
-    has_unseen = any(one.counter > context.clock.get(one.actor, 0) for one in found.siblings)
-    if has_unseen and session.store.bucket_properties(key[0]).conflicts == "lww":
+    is_lww = session.store.bucket_properties(key[0]).conflicts == "lww"
+    if is_lww and seen is not None and _coordinator_checks(session, key):
+        return await _put_if_unchanged(session, key, COUNTER, seen.clock, (string_with_type(value, content_type), KEEP))
+    if is_lww and any(one.counter > context.clock.get(one.actor, 0) for one in found.siblings):
         return False
     request = string_put(key, value, content_type, found.own_expiry_ms, session.now_ms(), context)
     if session.is_register(key):
@@ -95,6 +108,24 @@ async def save_string(session: Session, key: Key, value: bytes, content_type: st
     elif session.coordinates_edits(key):
         request = replace(request, keeps_lifetime=True)
     return (await session.put(request)).done
+
+
+def _coordinator_checks(session: Session, key: Key) -> bool:
+    """True if `_put_if_unchanged` is possible. A register has transactions instead."""
+    transactions = session.store.transactions()
+    return transactions is not None and transactions.level() >= UNCHANGED_LEVEL and not session.is_register(key)
+
+
+async def _put_if_unchanged(
+    session: Session, key: Key, name: bytes, read: VersionVector, changes: tuple[Change, ...]
+) -> bool:
+    try:
+        await session.put(PutRequest(*key, changes=(only_if_unchanged(name, read), *changes)))
+    except Failed as error:
+        if error.failure.kind != "wrong type":
+            raise
+        return False
+    return True
 
 
 def text_of(value: CellValue) -> bytes | None:
@@ -117,14 +148,10 @@ async def if_key(session: Session, key: Key, exists: bool | None, change: Callab
     return await atomically_if_possible(session, [key], body)
 
 
-async def has_member(session: Session, key: Key, kind: bytes, name: bytes, seen: bytes) -> bool:
-    """True if a field or member still has the value that a reader has `seen`."""
-    found = await cells.look(session, key, kind, lambda members: members.named(kind + name), before_write=True)
-    return bool(found) and text_of(value_of(found)) == seen
-
-
-async def set_member(session: Session, key: Key, kind: bytes, name: bytes, value: bytes | None) -> None:
-    """Of a hash, set or sorted set. A score is text here."""
+async def set_member(
+    session: Session, key: Key, kind: bytes, name: bytes, value: bytes | None, seen: bytes | None = None
+) -> bool:
+    """Of a hash, set or sorted set. A score is text here. False: it has another value than a reader has `seen`."""
     stored: CellValue = value
     if kind == SORTED_SET:
         try:
@@ -134,7 +161,15 @@ async def set_member(session: Session, key: Key, kind: bytes, name: bytes, value
         if isnan(score):
             raise CallerError("a score is a number, such as 1 or -0.5")
         stored = score_of(score)
+    if seen is not None:
+        found = await cells.look(session, key, kind, lambda members: members.named(kind + name), before_write=True)
+        if not found or text_of(value_of(found)) != seen:
+            return False
+        if _coordinator_checks(session, key):
+            read = dict(sorted([cell.dot for cell in found]))
+            return await _put_if_unchanged(session, key, kind + name, read, (Change(ASSIGN, kind + name, stored),))
     await cells.assign(session, key, kind, [(name, stored)])
+    return True
 
 
 async def change_element(session: Session, key: Key, index: bytes, seen: bytes, value: bytes | None) -> bool:

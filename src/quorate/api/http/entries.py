@@ -245,10 +245,10 @@ async def _set(key: Key, edit: SetEdit, session: Session) -> bool:
         await hyperloglogs.add(session, key, [name])
         return True
     kind = _KINDS[edit.type]
-    if edit.seen is not None and not await entries.has_member(session, key, kind, name, _raw(edit.seen)):
-        return False
-    await entries.set_member(session, key, kind, name, None if kind == SET else _value(session, edit.value))
-    return True
+    seen = None if edit.seen is None else _raw(edit.seen)
+    return await entries.set_member(
+        session, key, kind, name, None if kind == SET else _value(session, edit.value), seen
+    )
 
 
 async def _append(key: Key, edit: AppendEdit, session: Session) -> bool:

@@ -34,6 +34,7 @@ from quorate.core.changes import (
     IF_LESS,
     IF_PRESENT,
     IF_SCORE_WITHIN,
+    IF_UNCHANGED,
     KEEP_LIFETIME,
     NOT_CONTINUED,
     PATCH,
@@ -189,7 +190,7 @@ class CellWrite:
         return outcomes
 
     def _apply_keeping_lifetime(self, changes: tuple[Change, ...]) -> list[Outcome]:
-        """They write a string. Only a patch can be refused, before it has changed anything."""
+        """They write a string. A patch or a condition can be refused, but before anything has changed."""
         event, kept, edited = self.event, self._lifetime_to_keep(), [] if self._string() else self._siblings
         outcomes: list[Outcome] = [self._patch(one) if one.action == PATCH else self._apply(one) for one in changes]
         event.kept, event.expiry_ms, event.own = kept, max(0, kept.expiry_ms), kept.expiry_ms >= 0
@@ -387,6 +388,9 @@ class CellWrite:
 
     def _meets(self, change: Change, cells: list[Cell]) -> bool:
         conditions = change.conditions
+        if conditions == IF_UNCHANGED:
+            self._refuse_unread(change, cells)
+            return False  # Nothing is removed.
         if conditions & IF_KEY_PRESENT:
             return bool(self._siblings) or read.has_names(self._now())
         if (conditions & IF_ABSENT and cells) or (conditions & IF_PRESENT and not cells):
@@ -402,6 +406,14 @@ class CellWrite:
         given = read.score_in(change.value)
         new = _added(old, given) if change.action == ADD else given
         return new > old if conditions & IF_GREATER else new < old
+
+    def _refuse_unread(self, change: Change, cells: list[Cell]) -> None:
+        read_clock = seen.decode(change.value if isinstance(change.value, bytes) else b"").clock
+        dots = [cell.dot for cell in self._counted(cells)]
+        if change.name == read.COUNTER:
+            dots += [one.dot for one in self._siblings]
+        if not dots or not all(covers(read_clock, *dot) for dot in dots):
+            raise WrongType("the value has changed since it was read")
 
     def _add(self, name: bytes, cells: list[Cell], amount: CellValue) -> Outcome:
         """Add to this actor's own sum in the cell."""

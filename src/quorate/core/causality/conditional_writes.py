@@ -1,4 +1,5 @@
-"""Writes of an always-writable bucket that depend on the whole key, such as COPY without REPLACE.
+"""Writes of an always-writable bucket that depend on what a client has read: COPY without REPLACE, and edits in the
+dashboard.
 
 The coordinator checks the condition in its turn. But a SET takes no turn, and any replica can coordinate it. The later
 time then wins, or decides what GET shows. So a conditional write must be earlier than each SET that it has not seen:
@@ -18,13 +19,15 @@ from __future__ import annotations
 from quorate.core.causality.dotted_version_vectors import context_of
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.cells import lifetime_cells
-from quorate.core.changes import ONLY_IF_ABSENT, Change, adopts
+from quorate.core.changes import IF_UNCHANGED, ONLY_IF_ABSENT, Change, adopts
 from quorate.core.pages import adoption
 from quorate.core.record_types import Lifetime, Record
 
 
 def is_conditional(changes: tuple[Change, ...]) -> bool:
-    return changes[0] == ONLY_IF_ABSENT or (adopts(changes) and adoption.is_conditional(changes[1]))
+    if adopts(changes):
+        return adoption.is_conditional(changes[1])
+    return changes[0] == ONLY_IF_ABSENT or changes[0].conditions == IF_UNCHANGED
 
 
 def can_follow(record: Record | None, time: int, now_ms: int) -> bool:

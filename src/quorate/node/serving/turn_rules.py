@@ -14,7 +14,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from quorate.core.changes import CLAIM_SOURCE, CLEAR, EXCHANGE, PATCH
+from quorate.core.cells import COUNTER
+from quorate.core.changes import CLAIM_SOURCE, CLEAR, EXCHANGE, IF_UNCHANGED, PATCH, Change
 from quorate.core.store import Failure, PutRequest
 from quorate.core.turns import TURNS_LEVEL, may_drain, takes_data, takes_turn
 from quorate.node.serving.key_queues import WaitingRequest
@@ -48,7 +49,7 @@ def refusal_of_takes(coordinator: Coordinator, key: bytes, requests: list[Waitin
 def refusal_of_edits(coordinator: Coordinator, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
     """No majority can grant the turn, so a concurrent edit could win by its time."""
     bucket, peers = coordinator.view.bucket_of(key), coordinator.peers
-    refused = [one for one in requests if one.request.changes[0].action == PATCH]
+    refused = [one for one in requests if _edits_string(one.request.changes[0])]
     if not refused or not bucket.last_write_wins:
         return None
     missing = [member for member in bucket.placement_of(key).others if not peers.usable(member)]
@@ -79,6 +80,10 @@ def end_turn(turn: Turn, requests: list[WaitingRequest], timeout_ms: int, done: 
         done()
 
     turn.end(timeout_ms, on_ended)
+
+
+def _edits_string(first: Change) -> bool:
+    return first.action == PATCH or (first.conditions == IF_UNCHANGED and first.name == COUNTER)
 
 
 def _needs_majority(request: PutRequest) -> bool:
