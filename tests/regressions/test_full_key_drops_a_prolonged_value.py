@@ -11,13 +11,13 @@ from quorate.core.limits import EXPIRED_STRINGS_MAX
 from tests.regressions.test_quick_generations_drop_a_prolonged_value import EU, US, Regions, generations, interrupt
 from tests.regressions.test_takes_remove_what_was_prolonged import run
 from tests.unit.exchange_cluster import stored_key
-from tests.unit.node.serving.test_kept_lifetimes import Cluster, on_key
+from tests.unit.node.serving.test_kept_lifetimes import Cluster, on_key, race
 
 WRITES = ["APPEND @ x", "KV.PUT @ x CTX ?"]
 
 
 def is_refused(reply):
-    return isinstance(reply, Exception) and str(reply).startswith("OVERLOADED")
+    return isinstance(reply, Exception) and late_extensions._NO_ROOM in str(reply)
 
 
 def values(cluster, node):
@@ -72,7 +72,7 @@ def test_a_string_stays_while_another_replica_keeps_failing(write):
         interrupt_the_third_replica(cluster)
     assert refused == [False] * EXPIRED_STRINGS_MAX + [True] * 2
 
-    cluster.nodes[cluster.second].peers.losses._settled_after_ms -= EXPIRED_KEPT_MS - 100
+    cluster.nodes[cluster.second].peers.losses._kept_ms -= EXPIRED_KEPT_MS - 100
     assert not is_refused(run(cluster, cluster.second, 0, write))
     heal(cluster)
     assert values(cluster, cluster.first) == [b"a", b"x"]
@@ -80,7 +80,7 @@ def test_a_string_stays_while_another_replica_keeps_failing(write):
 
 @pytest.mark.sources
 def test_a_counter_without_room_is_refused_until_it_is_replaced(monkeypatch):
-    monkeypatch.setattr(late_extensions, "EXPIRED_CELLS_MAX", 10)
+    monkeypatch.setattr(late_extensions, "EXPIRED_SUMS_MAX", 10)
     cluster = prolonged_at_a_cut_off_replica("INCRBY @ 50")
     cluster.call(cluster.second, on_key(0, "INCR @; PEXPIRE @ 5; wait 10; " * 10 + "GET @"))
     assert is_refused(cluster.call(cluster.second, on_key(0, "INCR @")))
@@ -117,3 +117,42 @@ def test_a_large_value_waits_until_expired_ones_can_go():
     assert is_refused(run(cluster, EU, 0, put))
     cluster.world.run(SUPERSEDED_KEPT_MS)
     assert isinstance(run(cluster, EU, 0, put), bytes)
+
+
+@pytest.mark.parametrize("replacement", ["DEL @", "SET @ y GET"])
+def test_a_patch_does_not_spare_what_the_same_event_has_deleted(replacement):
+    cluster = prolonged_at_a_cut_off_replica("SET @ old")
+    lines = ["APPEND @ x", "APPEND @ x", replacement, "APPEND @ z"]
+    race(cluster, *[(0, cluster.second, on_key(0, line)) for line in lines])
+    heal(cluster)
+    assert values(cluster, cluster.first) in ([b"z"], [b"yz"])
+
+
+def test_a_refusal_spares_the_other_commands_of_its_event():
+    cluster = Regions()
+    cluster.call(EU, on_key(0, "APPEND @ x; PEXPIRE @ 5; wait 8; " * (EXPIRED_STRINGS_MAX + 1) + "GET @"))
+    replies = race(cluster, *[(0, EU, on_key(0, line)) for line in ["APPEND @ x"] * 2 + ["DEL @", "APPEND @ z"]])
+    assert [*map(is_refused, replies[:2]), *replies[2:]] == [True, True, 0, 1]
+
+
+@pytest.mark.parametrize("write", WRITES)
+def test_a_replica_that_was_down_can_prolong_what_a_fallback_gave_it(write):
+    cluster = Cluster()
+    cluster.kill(cluster.first)
+    cluster.call(cluster.second, on_key(0, "wait 1000; SET @ a EX 5"))
+    cluster.part(cluster.first, cluster.fallback)
+    cluster.come_back(cluster.first)
+    assert cluster.call(cluster.first, on_key(0, "wait 2500; PERSIST @; wait 3000")) == 1
+    run(cluster, cluster.second, 0, write)
+    heal(cluster)
+    assert values(cluster, cluster.first) == [b"a", b"x"]
+
+
+def test_a_rolling_restart_refuses_nothing():
+    cluster = Regions()
+    for node in (2, 3, 4, 5):
+        cluster.kill(node)
+        cluster.world.run(1_000)
+        cluster.come_back(node)
+        for _ in range(12):
+            assert cluster.call(EU, on_key(0, "APPEND @ x; PEXPIRE @ 900; wait 1000")) == 1

@@ -216,3 +216,18 @@ def test_a_replaced_lifetime_does_not_apply_beside_spared_cells() -> None:
     prolong(cluster, 0, "SADD @ a", "EXISTS @")
     context = cluster.call(EU, on_key(0, "SADD @ b; KV.GET @"))[0].decode()
     assert cluster.call(EU, on_key(0, f"EXPIRE @ 900; KV.PUT @ v CTX {context} TTL 100; TTL @")) == 100
+
+
+@pytest.mark.parametrize(
+    "write", ["KV.DEL @ CTX ?", "KV.PUT @ v CTX ?; KV.DEL @ CTX ?", "KV.DEL @ CTX ?; INCR @; KV.DEL @ CTX ?"]
+)
+@pytest.mark.parametrize("addition", ["SADD @ old", "INCR @", f"SADD @ {MEMBERS}"], ids=["set", "counter", "large"])
+def test_spared_values_keep_the_lifetime_that_has_ended_them(addition: str, write: str) -> None:
+    cluster = Cluster()
+    cluster.call(cluster.first, on_key(0, addition))
+    cluster.part(cluster.first, cluster.fallback)
+    cluster.call(cluster.second, on_key(0, "EXPIRE @ 2"))
+    cluster.call(cluster.first, on_key(0, addition.replace("old", "far").replace(MEMBERS, "far") + "; wait 3000"))
+    run(cluster, cluster.second, 0, f"{addition.replace('old', 'new').replace(MEMBERS, 'new')}; {write}")
+    cluster.heal()
+    assert cluster.call(cluster.first, on_key(0, "wait 5000; EXISTS @")) == 0

@@ -43,7 +43,8 @@ _DATA: Final = (
     ("Siblings of a key", f"{limits.SIBLINGS_MAX}, and {_size(limits.RECORD_BYTES_MAX)} together",
      "Limits clients' writes only. Replicas always merge."),
     ("Expired values that a key keeps for a late extension",
-     f"{limits.EXPIRED_STRINGS_MAX} strings or {limits.EXPIRED_CELLS_MAX:,} partial sums",
+     f"{limits.EXPIRED_STRINGS_MAX} strings, {limits.EXPIRED_SUMS_MAX:,} partial sums or "
+     f"{limits.EXPIRED_SKETCHES_MAX} sketches",
      "A write that needs more is [refused](../use/data-model.md#lifetimes)."),
     ("Hash, list, set or sorted set", f"{limits.MEMBERS_PAGED_MAX:,} elements and {_size(limits.BYTES_PAGED_MAX)}",
      "Limits clients' writes only. At feature level 1, a collection has the limit of one write."),

@@ -85,8 +85,9 @@ EXPIRED_STRINGS_MAX: Final = SIBLINGS_MAX // 3
 """That a key keeps for late extensions. Each has an actor of its own, and takes the place of a concurrent value."""
 EXPIRED_STRINGS_BYTES_MAX: Final = RECORD_BYTES_MAX * 7 // 8
 """Of those strings and the new value. The rest is for cells and concurrent values."""
-EXPIRED_CELLS_MAX: Final = 4_096
-"""The same for the partial sums of a counter, which every command on the key has to decode."""
+EXPIRED_SUMS_MAX: Final = 4_096
+EXPIRED_SKETCHES_MAX: Final = 400
+"""The same for a counter and a HyperLogLog. They have no pages, so every command on the key decodes them all."""
 ENDED_MAX: Final = 16
 """How many operations an event remembers to have put an end to: the latest."""
 READ_OPERATIONS_MIN: Final = 4

@@ -103,6 +103,10 @@ class CellEvent:
         """The puts whose values the event hands to a client, or edits (`name_of_put`)."""
         self.cleared = False
         """Everything was removed."""
+        self.may_spare = self.merges
+        """False after a delete or a replacement. A patch that follows must not spare what those have removed."""
+        self.spared: list[Sibling] = []
+        """The expired strings that stay beside a patch or a copy."""
         self.keeps_from = 0
         """After `result`: the HLC time from which on expired values have stayed."""
         self.gap = (0, 0)
@@ -146,6 +150,17 @@ class CellEvent:
         read = strings + [one for one in self._record.siblings if one.kind == TOMBSTONE]
         self.taken += unfinished_puts(read, self.now_ms, self._rules.last_write_wins, self.level)
 
+    def spare_strings(self, new_bytes: int) -> None:
+        """For a patch or a copy of this size. Raises `CallerError` if they leave no room for it."""
+        record, now_ms, rules = self._record, self.now_ms, self._rules
+        expired = spared_strings(record, now_ms, rules) if self.may_spare else []
+        self.spared = [one for one in with_room(expired, record, new_bytes, now_ms, rules) if one.actor != self.actor]
+
+    def require_room(self) -> None:
+        """For new cells. Raises `CallerError` if they would begin a generation beside too many others."""
+        if self._rules.apart_since_ms and not self.found.lives and not self.cleared:
+            require_room_for_cells(self._expired(self._keeps_from()))
+
     def cell(self, name: bytes, value: StoredValue) -> Cell:
         return Cell(name, self.actor, self.counter, self.time, value)
 
@@ -160,10 +175,7 @@ class CellEvent:
         return self.now_ms + self._rules.ttl_ms if self._rules.ttl_ms else 0
 
     def result(self, string: Sibling | None, cells: Cells, counter: int) -> Record:
-        """The record in which `cells` live. `string`: one that the event has written. `counter`: its last number.
-
-        Raises `Overloaded`.
-        """
+        """The record in which `cells` live. `string`: one that the event has written. `counter`: its last number."""
         record, found = self._record, self.found
         lives = string is not None or bool(cells) or (bool(found.siblings) and not self.cleared)
         self.expiry_ms = self.expiry_after_write()
@@ -219,10 +231,8 @@ class CellEvent:
         kind = kept.kind(self.expiry_ms, self.own, blind and self.merges) if self._level_2 else VALUE
         new = self._new_sibling(string.value, string.content_type, kind, self.expiry_ms)
         siblings = [replace(new, deleted=kept.stamped_origin()) if kept.origin else new]
-        if not blind and self.merges:
-            expired = spared_strings(self._record, self.now_ms, self._rules)
-            expired = with_room(expired, self._record, len(string.value), self.now_ms, self._rules)
-            siblings += [one for one in expired if one.actor != self.actor]
+        if not blind:
+            siblings += self.spared
         return sorted(siblings, key=lambda one: one.dot)
 
     def _new_sibling(self, value: bytes, content_type: str, kind: int, expiry_ms: int) -> Sibling:
@@ -315,10 +325,7 @@ class CellEvent:
         kept = [cell for cell in self.found.expired if cell.time >= keeps_from and cell.name not in self.reset_names]
         if self._removed_copies:
             kept = [cell for cell in kept if place_of(cell) not in self._removed_copies]
-        expired = tuple([cell for cell in kept if not begin <= cell.time < end] if end else kept)
-        if not self.found.lives and self._rules.apart_since_ms:
-            require_room_for_cells(expired)
-        return expired
+        return tuple([cell for cell in kept if not begin <= cell.time < end] if end else kept)
 
     def _copies_for_replaced(self, cells: Cells, keeps_from: int) -> Cells:
         """The new values of expired cells that the event has assigned, as old as those were.

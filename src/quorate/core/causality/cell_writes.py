@@ -175,7 +175,7 @@ class CellWrite:
             self._refuse_other_type(read.COUNTER if changes[0].action == EXCHANGE else changes[0].name[:1])
         if changes[-1].action == KEEP_LIFETIME:
             return self._apply_keeping_lifetime(changes[:-1])
-        before = (dict(self._written), self._cells, self._siblings, self.changed, event.cleared)
+        before = (dict(self._written), self._cells, self._siblings, self.changed, event.cleared, event.may_spare)
         lifetime = (event.since, event.expiry_ms, event.own, event.sets_lifetime, event.drops_lifetime, event.kept)
         self._growth, self._resets = (0, 0), []
         try:
@@ -183,7 +183,7 @@ class CellWrite:
             self._refuse_growth()
         except CallerError:
             self._shown = None
-            self._written, self._cells, self._siblings, self.changed, event.cleared = before
+            self._written, self._cells, self._siblings, self.changed, event.cleared, event.may_spare = before
             event.since, event.expiry_ms, event.own, event.sets_lifetime, event.drops_lifetime, event.kept = lifetime
             raise
         event.reset_names.update(self._resets)
@@ -220,7 +220,7 @@ class CellWrite:
         if size > bytes_max:
             raise CallerError(f"a value has at most {bytes_max} bytes; this one has {size}")
         value = b"".join([old[:offset].ljust(offset, b"\0"), part, old[offset + len(part) :]])
-        self._clear()
+        self._clear_for_edit(size)
         if content_type == read.NUMBER_TYPE and value != old:
             content_type = ""  # An edited number is unlikely to be JSON.
         self._write_string(value, content_type, blind=False)
@@ -311,6 +311,8 @@ class CellWrite:
         """Apply a change that leaves a value among `cells`."""
         name, action = change.name, change.action
         added = not cells or action not in (ASSIGN, RESCORE)
+        if not self._written and self.event.found.expired:
+            self.event.require_room()
         self._growth = (self._growth[0] + added, self._growth[1] + _size_of(name, change.value))
         if action == ADD:
             return self._add(name, cells, change.value)
@@ -519,11 +521,18 @@ class CellWrite:
         self._cells = ()
         self._siblings = []
         self._shown = None
-        self.event.cleared, self.event.kept = True, NOTHING_KEPT
+        self.event.cleared, self.event.may_spare, self.event.kept = True, False, NOTHING_KEPT
         self.event.begin_generation()
         # What has expired goes too: a longer lifetime from elsewhere must not bring back what was deleted.
         self.changed |= had or holds_values(self._record)
         return int(had)
+
+    def _clear_for_edit(self, new_bytes: int) -> None:
+        """As `_clear`, but expired strings stay if they may have been prolonged elsewhere. Raises `CallerError`."""
+        event, may_spare = self.event, self.event.may_spare
+        event.spare_strings(new_bytes)
+        self._clear()
+        event.may_spare = may_spare
 
     def _exchange(self, change: Change) -> bytes | None:
         strings = read.with_counter(self._siblings, self._counted(self._at(read.COUNTER)))
@@ -537,6 +546,8 @@ class CellWrite:
         if spares and len(self._now()) == len(self._at(read.COUNTER)):
             self._take(read.COUNTER)
             self.event.forget_lifetime()
+        elif change.name:
+            self._clear_for_edit(len(change.value))
         else:
             self._clear()
         self._write_string(change.value, content_type_in(change), blind=not change.name)

@@ -26,7 +26,7 @@ from quorate.core.causality.late_extensions import (
 )
 from quorate.core.causality.version_vectors import BLOCK, end_of_block
 from quorate.core.causality.write_rules import Rules
-from quorate.core.cells import LATEST, has_names, lifetime_cells, value_cells
+from quorate.core.cells import EXPIRY, LATEST, cells_of, has_names, lifetime_cells, value_cells
 from quorate.core.generations import boundary_at, generation_of, is_boundary
 from quorate.core.pages.layout import hidden_before, is_paged
 from quorate.core.record_types import TOMBSTONE, Cell, Cells, Context, Dot, Lifetime, Record, Sibling, VersionVector
@@ -68,7 +68,7 @@ def strings_before(record: Record, since: int) -> list[Sibling]:
 
 
 def context_with_room(seen: Context, record: Record, new_bytes: int, now_ms: int, rules: Rules) -> Context:
-    """`seen`, whose `Context.unread` leaves room for the put. Raises `Overloaded`."""
+    """`seen`, whose `Context.unread` leaves room for the put. Raises `CallerError`."""
     unread = [
         one for one in record.siblings if one.actor in seen.unread and one.counter <= seen.clock.get(one.actor, 0)
     ]
@@ -101,7 +101,7 @@ def clock_before(siblings: list[Sibling], clock: VersionVector) -> VersionVector
 
 
 def _generations_kept(record: Record, expired: list[Cell], now_ms: int, rules: Rules) -> list[Cell]:
-    """The generations among `expired` that stay, with the boundaries between them. Raises `Overloaded`.
+    """The generations among `expired` that stay, with the boundaries between them. Raises `CallerError`.
 
     Writes of cells drop generations only when they find the key expired, which they never do after a put.
     """
@@ -129,6 +129,8 @@ def with_unread(
     standing = set(new.cells)
     cells: Cells = tuple([cell for cell in _generations_kept(old, expired, now_ms, rules) if cell not in standing])
     if expired or strings:
+        # A writer that has not heard of the lifetime must not bring those values back.
+        cells += tuple([cell for cell in cells_of(old.cells, EXPIRY) if cell.time < since and cell not in standing])
         # Beside any cells, even expired ones, the replaced generation's lifetime would apply to the new value.
         others = new.cells if has_names(new.cells) else [cell for cell in new.cells if not _claims_from(cell, since)]
         cells = tuple(sorted((Cell(LATEST, *dot, since, boundary_at(since)), *cells, *others), key=place_of))

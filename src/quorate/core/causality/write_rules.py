@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable
 from typing import Final
 
 from quorate.core.causality.origins import SeenChanges, none_seen
 from quorate.core.feature_level import FEATURE_LEVEL_MAX
+from quorate.core.membership.lost_contacts import Loss
 
 EXPIRED_KEPT_MS: Final = 600_000
 """How long an expired generation stays beside the next one while all replicas are reachable. That is the time for a
@@ -47,8 +48,8 @@ class Rules:
         """When (Unix milliseconds) the coordinator last gained or lost contact with a member."""
         self.lost_contact_ms = 0
         """When it last lost contact with one."""
-        self.losses: Sequence[tuple[int, int]] = ()
-        """When it lost contact with the key's replicas, as `LostContacts.unsettled` gives it."""
+        self.losses: Callable[[], list[Loss]] = list
+        """Of contact with the key's replicas. Few writes need them."""
         self.seen_changes: SeenChanges = none_seen
 
     @property

@@ -1,28 +1,39 @@
 """When this node has lost contact with each member, for as long as writes from that time may still arrive.
 
 A member that is cut off goes on accepting writes. Hints and anti-entropy bring them here only while there is contact,
-so a loss is forgotten after a certain time *in contact*, however often that is interrupted.
+so what counts is the time *in contact* since a loss, however often that is interrupted.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from typing import Final, NamedTuple
 
 LOSSES_MAX: Final = 64
 """Of one member. Beyond that, the two closest become one."""
+HANDOFF_MS_MIN: Final = 10_000
 
 
-class _Loss(NamedTuple):
+class Loss(NamedTuple):
     first_ms: int
     last_ms: int
-    contact_ms: float
-    """The member's time in contact before it."""
+    """Contact ended between these Unix milliseconds."""
+    awaits_hints: bool
+    """Handoff is faster than writing. So it has ended once the member has been back for as long as it was away."""
+
+
+class _Entry(NamedTuple):
+    first_ms: int
+    last_ms: int
+    absent: frozenset[int]
+    """The member, and the others that were out of contact. It may have taken hints for them."""
+    monotonic_ms: float
+    earlier_contact_ms: float
 
 
 class _Member:
     def __init__(self) -> None:
-        self.losses: list[_Loss] = []
+        self.entries: list[_Entry] = []
         self.earlier_contact_ms = 0.0
         self.returned_ms: float | None = None
 
@@ -31,20 +42,21 @@ class _Member:
 
 
 class LostContacts:
-    """`now_ms` is monotonic. Losses are in Unix milliseconds, because they are compared with lifetimes."""
+    """`now_ms` is monotonic. A loss is forgotten after `kept_ms` in contact."""
 
-    def __init__(self, settled_after_ms: int) -> None:
-        self._settled_after_ms = settled_after_ms
+    def __init__(self, kept_ms: int) -> None:
+        self._kept_ms = kept_ms
         self._members: dict[int, _Member] = {}
 
-    def on_lost(self, number: int, wall_ms: int, now_ms: float) -> None:
+    def on_lost(self, number: int, period: tuple[int, int], absent: Collection[int], now_ms: float) -> None:
         member = self._members.setdefault(number, _Member())
         member.earlier_contact_ms, member.returned_ms = member.contact_ms(now_ms), None
-        losses = member.losses
-        losses.append(_Loss(wall_ms, wall_ms, member.earlier_contact_ms))
-        if len(losses) > LOSSES_MAX:
-            at = min(range(LOSSES_MAX), key=lambda at: losses[at + 1].last_ms - losses[at].first_ms)
-            losses[at : at + 2] = [losses[at + 1]._replace(first_ms=losses[at].first_ms)]
+        entries = member.entries
+        entries.append(_Entry(*period, frozenset(absent) | {number}, now_ms, member.earlier_contact_ms))
+        if len(entries) > LOSSES_MAX:
+            at = min(range(LOSSES_MAX), key=lambda at: entries[at + 1].last_ms - entries[at].first_ms)
+            first, second = entries[at : at + 2]
+            entries[at : at + 2] = [second._replace(first_ms=first.first_ms, absent=first.absent | second.absent)]
 
     def on_returned(self, number: int, now_ms: float) -> None:
         member = self._members.get(number)
@@ -55,12 +67,14 @@ class LostContacts:
         """It is no member any more."""
         self._members.pop(number, None)
 
-    def unsettled(self, numbers: Iterable[int], now_ms: float) -> list[tuple[int, int]]:
-        """The periods in which contact with one of these members was lost, and from which writes may still arrive."""
-        periods: list[tuple[int, int]] = []
-        for number in numbers:
-            if (member := self._members.get(number)) is not None:
-                settled_ms = member.contact_ms(now_ms) - self._settled_after_ms
-                member.losses = [loss for loss in member.losses if loss.contact_ms > settled_ms]
-                periods += [(loss.first_ms, loss.last_ms) for loss in member.losses]
-        return periods
+    def affecting(self, replicas: Collection[int], now_ms: float) -> list[Loss]:
+        """The losses after which one of these replicas may have accepted a write that has not arrived yet."""
+        losses: list[Loss] = []
+        for member in self._members.values():
+            contact_ms = member.contact_ms(now_ms)
+            member.entries = [one for one in member.entries if contact_ms - one.earlier_contact_ms < self._kept_ms]
+            for one in member.entries:
+                if not one.absent.isdisjoint(replicas):
+                    handoff_ms = max(HANDOFF_MS_MIN, (now_ms - one.monotonic_ms) / 2)
+                    losses.append(Loss(one.first_ms, one.last_ms, contact_ms - one.earlier_contact_ms < handoff_ms))
+        return losses

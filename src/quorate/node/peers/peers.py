@@ -56,6 +56,8 @@ class Peers:
         self.lost_contact_ms = 0
         """When (Unix milliseconds) a connection last ended, or a write found a newly suspected replica."""
         self.losses = LostContacts(EXPIRED_KEPT_MS)
+        for member in view.other_numbers:  # Any of them may have been cut off before this node started.
+            self.losses.on_lost(member, (0, ports.clock.wall_ms()), (), ports.clock.monotonic_ms())
         self._view = view
         self.contact_changed_ms = ports.clock.wall_ms()
         """When (Unix milliseconds) this node last started, stalled, or gained or lost a peer. It may have missed writes
@@ -92,8 +94,6 @@ class Peers:
 
         That lasts while one of `members` is unusable, and for `after_ms` after a connection has ended or returned.
         """
-        if self._apart_since_ms and self._ports.clock.monotonic_ms() - self._unusable_ms >= after_ms:
-            self._apart_since_ms = 0
         suspects = self.detector.suspects
         if self._suspected:
             for member in sorted(self._suspected.difference(suspects)):
@@ -105,6 +105,8 @@ class Peers:
             if new := [member for member in members if member in suspects and member not in self._suspected]:
                 self._suspected.update(new)
                 self._note_loss(new)
+        elif self._apart_since_ms and self._ports.clock.monotonic_ms() - self._unusable_ms >= after_ms:
+            self._apart_since_ms = 0
         return self._apart_since_ms
 
     def _note_apart(self) -> None:
@@ -115,8 +117,9 @@ class Peers:
     def _note_loss(self, members: list[int]) -> None:
         """Each loss gets a later time than the one before, even if the clock has stepped back."""
         self.lost_contact_ms = max(self._ports.clock.wall_ms(), self.lost_contact_ms + 1, self._apart_since_ms + 1)
+        period, absent = (self.lost_contact_ms, self.lost_contact_ms), self._suspected.union(self.disconnected)
         for member in members:
-            self.losses.on_lost(member, self.lost_contact_ms, self._ports.clock.monotonic_ms())
+            self.losses.on_lost(member, period, absent, self._ports.clock.monotonic_ms())
 
     def on_restarted(self) -> None:
         """This node has been away, and does not know who else was."""

@@ -194,8 +194,8 @@ class NewVersions:
         """Make the record that `request` leads to. Nothing is written yet.
 
         `ttl_ms`: the lifetime of values that have none of their own. `rules`: for a context that spares expired values.
-        Raises `Overloaded` if no epoch is at hand or those have no room, and `CallerError` for the context of another
-        key, the operation id of another write, or too many siblings.
+        Raises `Overloaded` if no epoch is at hand, and `CallerError` for the context of another key, the operation id
+        of another write, or too many siblings or expired values.
         """
         record, marker, _ = found
         seen, operation, delete = request.context, request.operation, request.delete
