@@ -10,9 +10,11 @@ not checked. If a later write fails, the first stays, and the outcome is unknown
 
 from __future__ import annotations
 
+from quorate.core.buckets import needs_serialised
 from quorate.core.record import Context
 from quorate.core.store import Failure, PutRequest, PutResult
 from quorate.core.transactions import CommitResult
+from quorate.data.failures import CHANGED_KIND
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
@@ -24,7 +26,13 @@ async def commit(
     session: Session, attempts: Attempts, workspace: Workspace, writes: list[PutRequest]
 ) -> PutResult | CommitResult:
     """`writes` are those of the workspace. If the result is not `done`, nothing was written."""
-    result = await _write(session, attempts, writes, workspace.versions())
+    try:
+        result = await _write(session, attempts, writes, workspace.versions())
+    except Failed as failed:
+        # The condition is the transaction's own. Its commands may work in an always-writable bucket too.
+        if any(failed.failure.message == needs_serialised(write.bucket) for write in writes):
+            raise Failed(CHANGED_KIND) from failed
+        raise
     if result.done:
         for effect in workspace.after_commit:
             effect()
