@@ -119,6 +119,7 @@ def test_every_planted_bug_of_the_data_model_has_a_seed() -> None:
     by_scenario = {"a-merge-revives-a-lost-proposal"}  # See `test_merge_revives_what_a_conversion_dropped`.
     # See `STORIES` in `test_mutants`.
     by_scenario |= {"a-dropped-lifetime-beats-a-later-one", "a-take-in-doubt-ignores-receipts"}
+    by_scenario.add("a-drain-hides-concurrent-increments")
     assert {*CAUGHT_BY, *by_scenario} == {name for name, one in mutants().items() if one.options.workload == "mixed"}
 
 

@@ -22,6 +22,7 @@ from quorate.core.causality.dotted_version_vectors import (
     with_bucket_lifetime,
     with_lifetime,
 )
+from quorate.core.causality.drained_counters import DRAINED_COUNTERS_LEVEL, claimed_since, since_after_drain
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.late_extensions import (
     BOUNDARIES_MAX,
@@ -79,6 +80,7 @@ class CellEvent:
         self.now_ms = now_ms
         self.merges = self._level_2 and not rules.linear
         """Does the event leave runs, marks and expired generations for concurrent events?"""
+        self._continues_drained = self.merges and rules.level >= DRAINED_COUNTERS_LEVEL
         self.found = found = self._generation()
         self.marks: dict[Run, Mark] = counting_marks(record.cells, found.since) if found.cells else {}
         if rules.linear and self.marks:  # They are from before the bucket was converted.
@@ -123,7 +125,10 @@ class CellEvent:
         if found.cells and has_generations(record.cells):
             return found
         heads = lifetime_cells(record.cells) if found.cells else ()
-        return claimed(found.siblings, heads, found.cells, self.now_ms)
+        found = claimed(found.siblings, heads, found.cells, self.now_ms)
+        if record.cells and self._continues_drained:
+            found.since = claimed_since(record, found)
+        return found
 
     def begin_generation(self) -> None:
         """The key holds nothing, so what is written next creates it."""
@@ -133,6 +138,14 @@ class CellEvent:
         """A new value replaces the one that lives, and the generation goes on."""
         self.expiry_ms, self.own, self.sets_lifetime, self.drops_lifetime = 0, False, False, True
         self.kept = NOTHING_KEPT
+
+    def since_after_drain(self) -> int:
+        """For a number that is about to replace the one that the event has read."""
+        if not self._continues_drained:
+            return self.time
+        if self.cleared or self.sets_lifetime or self.since != self.found.since:
+            return self.since  # The key is new, or an earlier request of this event has changed it.
+        return since_after_drain(self._record, self.found, self.time)
 
     def remove_strings(self, dots: list[Dot]) -> None:
         self.removed_strings.update(dots)
@@ -200,7 +213,8 @@ class CellEvent:
             counter = max(counter, self.counter + 1)
         clock = {**record.clock, self.actor: counter if values else self.counter}
         marks = self._marks(cells, values) if self.merges else []
-        if not values and not spared and (string is not None or not lives):
+        goes_on = string is not None and self._continues_drained and self.since < self.time
+        if not values and not spared and not goes_on and (string is not None or not lives):
             return Record(clock, siblings, tuple(marks))
         if not self._level_2:
             return Record(clock, siblings, (self.cell(LATEST, None), *self._level_1_lifetime(cells), *cells))

@@ -220,7 +220,9 @@ class CellWrite:
         if size > bytes_max:
             raise CallerError(f"a value has at most {bytes_max} bytes; this one has {size}")
         value = b"".join([old[:offset].ljust(offset, b"\0"), part, old[offset + len(part) :]])
+        since = self._since_for(value)
         self._clear_for_edit(size)
+        self.event.since = since
         if content_type == read.NUMBER_TYPE and value != old:
             content_type = ""  # An edited number is unlikely to be JSON.
         self._write_string(value, content_type, blind=False)
@@ -549,9 +551,15 @@ class CellWrite:
         elif change.name:
             self._clear_for_edit(len(change.value))
         else:
+            since = self._since_for(change.value)
             self._clear()
+            self.event.since = since
         self._write_string(change.value, content_type_in(change), blind=not change.name)
         return strings[-1].value if strings else None
+
+    def _since_for(self, value: bytes) -> int:
+        """When the generation begins of a string that replaces what the command has read. Text hides increments."""
+        return self.event.time if number_of(value) is None else self.event.since_after_drain()
 
     def _clear_taken(self) -> None:
         """Remove the string or counter that a client takes."""

@@ -167,7 +167,7 @@ class Clients:
             overlaps=bucket.conflicts == ("none",) or (no_fallbacks and not self.moving),
             edits_in_one_step=self._options.level not in (1, 2),
             lifetimes_in_one_step=self._options.level not in (1, 2, 3),
-            logs_sketches=not 0 < self._options.level < 6,
+            at_level_6=not 0 < self._options.level < 6,
             one_coordinator=not (self.ever_disturbed or cluster.layout.regions),
             one_region=not cluster.layout.regions,
             disturbed=self.disturbed or self.moving,

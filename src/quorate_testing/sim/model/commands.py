@@ -103,6 +103,14 @@ def _old_value(step: Step, key: Key) -> str | None:
     return old
 
 
+def _exchange(step: Step, key: Key, value: str) -> str | None:
+    old, before = _old_value(step, key), key.lifetime
+    _put(key, value)
+    if before is not None and is_number(value) and step.at_level_6:
+        key.continue_generation(before)
+    return old
+
+
 def _strings(step: Step, key: Key, words: list[str]) -> object:
     match words:
         case ["GET"]:
@@ -120,9 +128,7 @@ def _strings(step: Step, key: Key, words: list[str]) -> object:
                 _put(key, value, own_end=end)
             return "OK"
         case ["GETSET", value]:
-            old = _old_value(step, key)
-            _put(key, value)
-            return old
+            return _exchange(step, key, value)
         case ["GETDEL"]:
             old = _old_value(step, key)
             if old is not None:
@@ -189,7 +195,7 @@ def _collections(step: Step, key: Key, words: list[str]) -> object:
         case ["ZADD", score, name]:
             return _assign(step, key, SORTED_SET, name, score)
         case ["PFADD", name]:
-            if not step.alone and not step.logs_sketches:
+            if not step.alone and not step.at_level_6:
                 _rewrite_sketch(key, name)
             return _assign(step, key, HYPERLOGLOG, name, "")
         case ["HINCRBY", name, amount]:

@@ -51,8 +51,8 @@ class Step:
     """A value that keeps the key's lifetime must get the concurrent changes of it."""
     binds_lifetime: bool
     """A change of the lifetime applies to the value that its reply is about."""
-    logs_sketches: bool
-    """A delete removes the elements that it has seen from a sketch that grows meanwhile."""
+    at_level_6: bool
+    """A delete removes the elements that it has seen from a growing sketch, and GETSET continues a counter."""
     is_edit: Callable[[int], bool]
     """Does this write keep the key's lifetime?"""
     first_of_round: int
@@ -188,6 +188,13 @@ class Key:
         since = LONG_AGO if self._step.alone else self._step.now
         end = own_end or self._bucket_end()
         self.add(LIFETIME, "", Lifetime(since, end, self._is_own(own_end), rank, self._step.write))
+
+    def continue_generation(self, before: Lifetime) -> None:
+        """The new value's lifetime also applies to the writes that are concurrent with the replacement."""
+        if not self._step.alone and not self.choose.maybe():
+            [fact] = [fact for fact in self.live if fact.type == LIFETIME]
+            self._remove([fact])
+            self.add(LIFETIME, "", fact.value._replace(since=before.since))
 
     def _is_own(self, end: Moment | None) -> bool:
         """A bucket without a `ttl` need not remember that a key was told to stay for ever."""

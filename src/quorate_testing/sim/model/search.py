@@ -84,8 +84,8 @@ class Operation:
     """False below feature level 3, where APPEND and KEEPTTL read and then write."""
     lifetimes_in_one_step: bool = True
     """False below feature level 4, where GETEX reads a counter and then changes the lifetime of whatever is there."""
-    logs_sketches: bool = True
-    """False below feature level 6, where a HyperLogLog's elements survive a concurrent delete together."""
+    at_level_6: bool = True
+    """Below it, a HyperLogLog's elements survive a concurrent delete together, and GETSET begins a generation."""
     one_coordinator: bool = False
     """The cluster has one region, and has had no fault."""
     one_region: bool = False
@@ -557,7 +557,7 @@ class _Search:
             is_transaction=operation.decided and operation.edits_in_one_step,
             inherits=bool(self._inherit >> number & 1),
             binds_lifetime=operation.lifetimes_in_one_step and "none" not in operation.conflicts,
-            logs_sketches=operation.logs_sketches,
+            at_level_6=operation.at_level_6,
             is_edit=lambda write: self._history[write // COMMANDS_MAX].keeps_lifetime,
             first_of_round=self._first_of_round[operation.round] * COMMANDS_MAX,
             facts=set(view.facts),

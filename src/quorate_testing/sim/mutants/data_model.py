@@ -72,6 +72,17 @@ def a_write_after_the_expiry_deletes_the_old_value(patches: Patches) -> None:
     patches.replace(cell_events.CellEvent, "_keeps_from", lambda self: self.time)
 
 
+@mutant(
+    "GETSET begins a generation, so the increments that it has not seen expire with the counter's first lifetime.",
+    ("model",),
+    SimOptions(workload="mixed"),
+    "only this workload drains counters",
+    unseen_because="the model lets concurrent writes keep the lifetime that they saw; a scenario covers it",
+)
+def a_drain_hides_concurrent_increments(patches: Patches) -> None:
+    patches.replace(cell_events, "since_after_drain", lambda record, found, time: time)
+
+
 @_of_model("A condition does not see that its key has expired.", "string", "none", "bucket ttl", "context")
 def expiry_is_not_decided(patches: Patches) -> None:
     patches.replace(register_values, "has_expired", lambda record, now_ms: False)

@@ -1,0 +1,46 @@
+"""The generation of a counter goes on when a command reads its number and writes another. From feature level 6.
+
+GETSET leaves a plain string, whose lifetime begins with it. A replica that has not heard of it counts on under the old
+lifetime, and may see that end. The merge would then hide those increments, although the key has always existed on
+this side, and no client has got them. So the new string has a cell `LATEST` that still claims the old generation
+(`core.generations`), and so has each string that follows it in the same way.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.core.cells import EXPIRY, LATEST, cells_of
+from quorate.core.generations import Generation, is_boundary
+from quorate.core.record_types import LIFETIME_CHANGED, Lifetime, Record
+
+DRAINED_COUNTERS_LEVEL: Final = 6
+
+
+def claimed_since(record: Record, found: Generation) -> int:
+    """When the generation of the plain strings in `found` began, as an HLC time."""
+    since, dots = found.since, [one.dot for one in found.siblings]
+    for cell in cells_of(record.cells, LATEST):
+        if isinstance(cell.value, Lifetime) and cell.dot in dots and not is_boundary(cell):
+            since = min(since, cell.value.since)
+    return since
+
+
+def since_after_drain(record: Record, found: Generation, time: int) -> int:
+    """When the generation begins of a number that replaces `found` at the HLC `time`; `time`: it is a new one."""
+    strings = found.siblings
+    is_continued = bool(strings) and found.since < strings[0].time
+    if is_continued or _may_be_prolonged(record, found):
+        return found.since
+    # Other replicas know this lifetime, so their claims reach `time` unless they have shortened it. The next drain may
+    # be too late for that, and has to find a generation that goes on.
+    return time - 1 if found.expiry_ms else time
+
+
+def _may_be_prolonged(record: Record, found: Generation) -> bool:
+    """Has a command changed the lifetime, or a write renewed the bucket's `ttl`?"""
+    if found.cells and found.expiry_ms and not found.own:
+        return True
+    if any(cell.time >= found.since for cell in cells_of(record.cells, EXPIRY)):
+        return True
+    return any(one.kind // LIFETIME_CHANGED > 1 for one in found.siblings)  # Some puts begin at 1.

@@ -1,0 +1,96 @@
+"""One side drains a counter after its first lifetime. The other side's increments had expired with that lifetime."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.regressions.test_quick_generations_drop_a_prolonged_value import EU, US, Regions
+from tests.unit.exchange_cluster import stored_key
+from tests.unit.node.serving.test_kept_lifetimes import Cluster, on_key
+
+CREATIONS = ["SET @ 50 EX 3", "INCRBY @ 50; EXPIRE @ 3", "SET @ 49; INCR @; EXPIRE @ 3"]
+LATER = "wait 3500"
+
+
+def across_a_partition(cluster: Cluster, creation: str, minority: str, majority: str) -> bytes | None:
+    """The value after both sides have met again."""
+    cluster.call(cluster.first, on_key(0, creation))
+    cluster.part(cluster.first, cluster.fallback)
+    assert not isinstance(cluster.call(cluster.first, on_key(0, minority)), Exception)
+    assert not isinstance(cluster.call(cluster.second, on_key(0, majority)), Exception)
+    cluster.heal()
+    cluster.world.run(5_000)
+    values = {cluster.call(node, on_key(0, "GET @")) for node in cluster.nodes}
+    assert len(values) == 1
+    return values.pop()
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("creation", CREATIONS)
+@pytest.mark.parametrize(
+    ("writes", "total", "ttl_s"),
+    [
+        (f"PERSIST @; {LATER}; GETSET @ 0", 7, -1),
+        (f"EXPIRE @ 500; {LATER}; SET @ 0 KEEPTTL GET; INCR @", 8, 500),
+        (f"EXPIRE @ 500; {LATER}; SET @ 0 EX 200 GET", 7, 200),
+        (f"EXPIRE @ 500; {LATER}; GETSET @ 0; INCR @; EXPIRE @ 100; GETSET @ 10; GETSET @ 20; EXPIRE @ 300", 27, 300),
+        (f"GETSET @ 0; {LATER}; GETSET @ 0", 7, -1),
+        (f"GETSET @ 0; INCR @; {LATER}; GETSET @ 0; INCR @", 8, -1),
+        (f"EXPIRE @ 500; {LATER}; APPEND @ 0", 507, 500),
+    ],
+)
+def test_the_increments_count(conflicts: str, creation: str, writes: str, total: int, ttl_s: int) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    assert across_a_partition(cluster, creation, "INCRBY @ 7", writes) == b"%d" % total
+    assert ttl_s - 15 <= cluster.call(cluster.first, on_key(0, "TTL @")) <= ttl_s
+
+
+@pytest.mark.parametrize("renewal", ["INCR @", "GETSET @ 0"])
+def test_writes_renew_the_ttl_of_the_bucket_for_them(renewal: str) -> None:
+    writes = f"wait 6000; {renewal}; wait 6000; GETSET @ 0"
+    assert across_a_partition(Cluster("ttl=10"), "INCRBY @ 50", "INCRBY @ 7", writes) == b"7"
+
+
+@pytest.mark.parametrize("creation", ["SET @ 50", "SET @ 50 EX 500", "INCRBY @ 50", "INCRBY @ 50; EXPIRE @ 500"])
+def test_increments_that_their_own_side_has_expired_stay_so(creation: str) -> None:
+    writes = f"{LATER}; GETSET @ 0; GETSET @ 0"
+    assert across_a_partition(Cluster(), creation, "EXPIRE @ 1; INCRBY @ 7", writes) == b"0"
+
+
+@pytest.mark.parametrize("creation", CREATIONS)
+def test_they_do_not_pass_into_a_counter_that_began_after_the_expiry(creation: str) -> None:
+    writes = f"{LATER}; INCR @; EXPIRE @ 500; GETSET @ 0"
+    assert across_a_partition(Cluster(), creation, "INCRBY @ 7", writes) == b"0"
+
+
+@pytest.mark.parametrize("last", ["PEXPIRE @ 100", "INCR @; PEXPIRE @ 100", "SET @ 1 PX 100 GET"])
+def test_they_expire_with_the_drained_counter(last: str) -> None:
+    writes = f"PERSIST @; {LATER}; GETSET @ 0; {last}"
+    assert across_a_partition(Cluster(), "INCRBY @ 50; EXPIRE @ 3", "INCRBY @ 7", writes) is None
+
+
+@pytest.mark.parametrize("creation", CREATIONS)
+def test_between_healthy_regions(creation: str) -> None:
+    cluster = Regions()
+    cluster.between_regions_ms = 400
+    cluster.call(EU, on_key(0, f"{creation}; wait 2900"))
+    assert cluster.call(US, on_key(0, "INCRBY @ 7")) == 57
+    assert cluster.call(EU, on_key(0, "PERSIST @; wait 150; GETSET @ 0")) == b"50"
+    assert [cluster.call(node, on_key(0, "wait 2000; GET @")) for node in (EU, US)] == [b"7", b"7"]
+
+
+@pytest.mark.parametrize(
+    ("level", "writes", "has_cells"),
+    [
+        (6, "INCR @; EXPIRE @ 500; GETSET @ 0", True),
+        (5, "INCR @; EXPIRE @ 500; GETSET @ 0", False),
+        (6, "INCR @; GETSET @ 0", False),
+        (6, "INCR @; EXPIRE @ 500; GETSET @ text", False),
+        (6, "INCR @; EXPIRE @ 500; GETSET @ 0; SET @ 0", False),
+    ],
+)
+def test_only_a_counter_with_a_lifetime_pays_for_it(level: int, writes: str, has_cells: bool) -> None:
+    cluster = Cluster(level=level)
+    cluster.call(cluster.first, on_key(0, f"{writes}; wait 100; PING"))
+    record = cluster.nodes[cluster.second].storage.records.previous(stored_key(cluster, b"{k}0"))[0]
+    assert bool(record.cells) == has_cells
