@@ -46,7 +46,6 @@ CONSTANTS: Final = (
     "quorate/core/databases.py",
     "quorate/core/feature_level.py",
     "quorate/core/hyperloglog.py",
-    "quorate/core/kept_lifetimes.py",
     "quorate/core/membership/silence.py",
     "quorate/core/messages.py",
     "quorate/core/pages/merge.py",
