@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
 from tests.regressions.test_quick_generations_drop_a_prolonged_value import EU, US, Regions
 from tests.unit.exchange_cluster import stored_key
-from tests.unit.node.serving.test_kept_lifetimes import Cluster, on_key
+from tests.unit.node.serving.test_kept_lifetimes import Cluster, on_key, race
 
 CREATIONS = ["SET @ 50 EX 3", "INCRBY @ 50; EXPIRE @ 3", "SET @ 49; INCR @; EXPIRE @ 3"]
 LATER = "wait 3500"
@@ -36,6 +38,11 @@ def across_a_partition(cluster: Cluster, creation: str, minority: str, majority:
         (f"EXPIRE @ 500; {LATER}; GETSET @ 0; INCR @; EXPIRE @ 100; GETSET @ 10; GETSET @ 20; EXPIRE @ 300", 27, 300),
         (f"GETSET @ 0; {LATER}; GETSET @ 0", 7, -1),
         (f"GETSET @ 0; INCR @; {LATER}; GETSET @ 0; INCR @", 8, -1),
+        (f"GETSET @ 0; EXPIRE @ 500; {LATER}; GETSET @ 0", 7, -1),
+        (f"EXPIRE @ 500; {LATER}; SET @ 0 KEEPTTL GET; EXPIRE @ 400; INCR @", 8, 400),
+        (f"EXPIRE @ 500; {LATER}; GETSET @ 0; GETEX @ EX 400; GETSET @ 0; PERSIST @; GETSET @ 0", 7, -1),
+        ("SET @ 0 KEEPTTL GET; GETEX @ PX 2500; wait 1000; " * 6 + "GETEX @ EX 400", 7, 400),
+        ("GETSET @ 0; PEXPIRE @ 2500; wait 500; INCR @; PEXPIRE @ 2500; wait 500; " * 6 + "GETSET @ 0", 7, -1),
         (f"EXPIRE @ 500; {LATER}; APPEND @ 0", 507, 500),
     ],
 )
@@ -43,6 +50,40 @@ def test_the_increments_count(conflicts: str, creation: str, writes: str, total:
     cluster = Cluster(f"conflicts={conflicts}")
     assert across_a_partition(cluster, creation, "INCRBY @ 7", writes) == b"%d" % total
     assert ttl_s - 15 <= cluster.call(cluster.first, on_key(0, "TTL @")) <= ttl_s
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_changes_of_the_lifetime_may_race_with_the_drains(seed: int) -> None:
+    """One that has found a counter writes the cell `LATEST` again."""
+    cluster, rng = Cluster(), Random(seed)
+    majority = sorted(set(cluster.nodes) - {cluster.first, cluster.fallback})
+    cluster.call(cluster.first, on_key(0, "INCRBY @ 50; EXPIRE @ 6"))
+    cluster.part(cluster.first, cluster.fallback)
+    cluster.call(cluster.first, on_key(0, "INCRBY @ 7; wait 1500"))
+    for _ in range(14):
+        lines = ["SET @ 0 KEEPTTL GET", "GETEX @ PX 4500", "INCRBY @ 0"][: rng.choice([2, 3])]
+        race(cluster, *[(rng.randrange(3), rng.choice(majority), on_key(0, line)) for line in lines])
+        cluster.world.run(900)
+    cluster.call(cluster.second, on_key(0, "PERSIST @"))
+    cluster.heal()
+    assert cluster.call(cluster.second, on_key(0, "wait 5000; GET @")) == b"7"
+
+
+@pytest.mark.parametrize(
+    ("creation", "drain", "later"),
+    [
+        ("INCRBY @ 50; PERSIST @", "SET @ 0 KEEPTTL GET", "SET @ 5; INCR @"),
+        ("SET @ 50 EX 1000", "APPEND @ 0", "DEL @; HSET @ a b"),
+    ],
+)
+def test_a_number_that_loses_to_a_later_write_leaves_it_no_lifetime(creation: str, drain: str, later: str) -> None:
+    cluster = Cluster("conflicts=lww ttl=10")
+    cluster.call(cluster.first, on_key(0, creation))
+    cluster.part(cluster.first, cluster.fallback)
+    assert not isinstance(cluster.call(cluster.second, on_key(0, drain)), Exception)
+    assert not isinstance(cluster.call(cluster.first, on_key(0, f"{later}; wait 12000")), Exception)
+    cluster.heal()
+    assert cluster.call(cluster.second, on_key(0, "wait 5000; EXISTS @")) == 0
 
 
 @pytest.mark.parametrize("renewal", ["INCR @", "GETSET @ 0"])

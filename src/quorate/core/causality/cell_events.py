@@ -213,9 +213,8 @@ class CellEvent:
             counter = max(counter, self.counter + 1)
         clock = {**record.clock, self.actor: counter if values else self.counter}
         marks = self._marks(cells, values) if self.merges else []
-        goes_on = string is not None and self._continues_drained and self.since < self.time
-        if not values and not spared and not goes_on and (string is not None or not lives):
-            return Record(clock, siblings, tuple(marks))
+        if not values and not spared and (string is not None or not lives):
+            return Record(clock, siblings, (*self._claim_of_drain(string), *marks))
         if not self._level_2:
             return Record(clock, siblings, (self.cell(LATEST, None), *self._level_1_lifetime(cells), *cells))
         if lives:
@@ -227,6 +226,12 @@ class CellEvent:
         if boundaries and expired:
             latest = sorted(latest + boundaries, key=place_of)
         return Record(clock, siblings, (*latest, *marks, *own_lifetime) + values)  # noqa: RUF005
+
+    def _claim_of_drain(self, string: Sibling | None) -> Cells:
+        """It ends with this event: under last-write-wins the string can go, and must take its lifetime along."""
+        if string is None or not self._continues_drained or self.since >= self.time:
+            return ()
+        return (self.cell(LATEST, Lifetime(self.since, self.time >> LOGICAL_BITS)),)
 
     def expired_strings(self) -> list[Sibling]:
         """Those that stay although the event removes all that lives: they may have been prolonged elsewhere."""

@@ -19,9 +19,10 @@ DRAINED_COUNTERS_LEVEL: Final = 6
 
 def claimed_since(record: Record, found: Generation) -> int:
     """When the generation of the plain strings in `found` began, as an HLC time."""
-    since, dots = found.since, [one.dot for one in found.siblings]
-    for cell in cells_of(record.cells, LATEST):
-        if isinstance(cell.value, Lifetime) and cell.dot in dots and not is_boundary(cell):
+    since = found.since
+    for cell in cells_of(record.cells, LATEST) if found.siblings else ():
+        # The drain has written this cell, or a later change of the lifetime. An earlier one is of another value.
+        if isinstance(cell.value, Lifetime) and cell.time >= found.since and not is_boundary(cell):
             since = min(since, cell.value.since)
     return since
 
