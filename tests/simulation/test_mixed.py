@@ -102,6 +102,11 @@ def test_the_first_round_of_an_increment_can_show_the_lifetime_of_a_deleted_key(
     assert run(71_001_919, MIXED).violations == []
 
 
+@pytest.mark.slow
+def test_a_context_can_spare_a_value_that_had_expired_at_its_read() -> None:
+    assert run(74_100_085, MIXED).violations == []
+
+
 def test_two_processes_produce_the_same_run() -> None:
     options = SimOptions(workload="mixed", seconds=20, features=("none", "lww", "script", "expire", "race", "fault"))
     assert [difference for _, difference in run_twice([1, 2], options, jobs=2)] == [None, None]

@@ -343,7 +343,8 @@ def _contexts(step: Step, key: Key, words: list[str]) -> object:
                 key.clear(_covered(step, key, options["CTX"]).__contains__)
             elif "CTX" in options and step.conflicts == "lww" and key.choose.maybe():
                 puts = {fact.write for fact in key.all if is_text(fact)}
-                key.clear(lambda fact: fact.write in puts or fact in _context(step, options["CTX"])[0])
+                read = _read(step, key, options["CTX"])
+                key.clear(lambda fact: fact.write in puts or fact in read)
             else:
                 key.clear()
             if command == "KV.PUT":
@@ -364,11 +365,17 @@ def _context(step: Step, name: str) -> tuple[frozenset[Fact], frozenset[Fact]]:
     return next((fact.value for fact in step.facts if (fact.type, fact.name) == (CONTEXT, name)), nothing)
 
 
+def _read(step: Step, key: Key, name: str) -> frozenset[Fact]:
+    """What a context covers. It may spare what had expired, which another replica may have prolonged."""
+    seen, visible = _context(step, name)
+    return seen if seen == visible or not key.choose.maybe() else visible
+
+
 def _covered(step: Step, key: Key, name: str) -> frozenset[Fact]:
     """With `conflicts=none`, any change of a string is a new version, which an earlier context does not cover."""
     seen = _context(step, name)[0]
     rewritten = step.had_conditions and key.type == STRING and not seen.issuperset(key.all)
-    return frozenset() if rewritten and key.choose.maybe() else seen
+    return frozenset() if rewritten and key.choose.maybe() else _read(step, key, name)
 
 
 def is_unchanged(step: Step, key: Key, context: str, empty_is_ignored: bool = False) -> bool:
