@@ -191,7 +191,8 @@ def explain(history: Sequence[Operation]) -> Verdict:
             if (other := _Search([*rest, *_rounds_of(put)]).verdict()).unexplained is None:
                 return other
     if not verdict.complete:
-        is_explained = _Search(parts, forgets=True).verdict().unexplained is None
+        others = (_Search(parts, least_first=True), _Search(parts, forgets=True))
+        is_explained = any(search.verdict().unexplained is None for search in others)
         return Verdict(True) if is_explained or _is_explained_before_conversions(parts) else verdict
     # These stages are rarely needed, and make the search much wider.
     wider = _Search(parts, all_stages=True).verdict()
@@ -312,12 +313,17 @@ _Recent = tuple[tuple[int, State], ...]
 class _Search:
     """Depth first. Sets of operations are bit masks."""
 
-    def __init__(self, history: Sequence[Operation], all_stages: bool = False, forgets: bool = False) -> None:
+    def __init__(
+        self, history: Sequence[Operation], all_stages: bool = False, forgets: bool = False, least_first: bool = False
+    ) -> None:
         """`all_stages`: a first step may also remove only some of the writes that are concurrent with it.
 
         `forgets`: a key that has surely expired leaves nothing behind. That allows less, and leaves far fewer choices.
+
+        `least_first`: guess that an operation has seen only what it must, as across regions. That allows the same.
         """
         self._forgets = forgets
+        self._least_first = least_first
         self._all_stages = all_stages
         self._history = history = sorted(history, key=lambda one: (one.round, one.began_us))
         numbers = range(len(history))
@@ -518,7 +524,7 @@ class _Search:
             yield from every_way(partial(self._apply, number, view, sorted(siblings - view.facts - view.removed)))
 
     def _views(self, number: int, common: State, recent: _Recent) -> Iterator[State]:
-        """What an operation may have seen, the most first."""
+        """What an operation may have seen, usually the most first."""
         operation = self._history[number]
         required = -1 if self._see_all >> number & 1 else self._before[number]
         required |= self._take_turns if operation.takes_turns else 0
@@ -529,8 +535,9 @@ class _Search:
         # Fallbacks know nothing of earlier rounds. They cannot report that a key is missing, nor remove anything.
         blind = not operation.overlaps and operation.commands[0][0] not in _REMOVALS
         tried = set()
+        counts = range(len(optional) + 1)
         for start in (seen, least) if blind else (seen,):
-            for count in range(len(optional), -1, -1):
+            for count in counts if self._least_first else reversed(counts):
                 for states in combinations(optional, count):
                     view = reduce(State.merge, states, start)
                     if view not in tried and (view.facts or start is seen or not operation.reads_only):
