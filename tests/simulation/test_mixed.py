@@ -107,6 +107,11 @@ def test_a_context_can_spare_a_value_that_had_expired_at_its_read() -> None:
     assert run(74_100_085, MIXED).violations == []
 
 
+@pytest.mark.slow
+def test_a_conversion_does_not_revive_increments_that_expired_with_a_concurrent_string() -> None:
+    assert run(76_000_501, MIXED).violations == []
+
+
 def test_two_processes_produce_the_same_run() -> None:
     options = SimOptions(workload="mixed", seconds=20, features=("none", "lww", "script", "expire", "race", "fault"))
     assert [difference for _, difference in run_twice([1, 2], options, jobs=2)] == [None, None]

@@ -23,6 +23,9 @@ A retried put can have several attempts. All stay, with the lifetime that reader
 may remove the others. If a late attempt would beat the latest value, that value gets a later time. A second round
 during the plan is therefore always a new event, which no replica can have dropped for that time.
 
+Cells can have expired with a concurrent string, whose lifetime would go if it lost to a later sibling. So such a string
+beats a tombstone. If it loses to another string, the walk removes those cells.
+
 An empty bucket can also change without a plan. The ring first lists it as `switching`, which gives its writes the
 rules of READ_OLD. If it is still empty when every member uses that ring, there is nothing to walk, and it switches.
 
@@ -40,10 +43,10 @@ from msgspec.structs import replace
 from quorate.core.buckets import Conflicts
 from quorate.core.causality.dotted_version_vectors import representatives, resolve_last_write_wins, winner
 from quorate.core.causality.hybrid_logical_clock import TIME_MAX
-from quorate.core.cells import COUNTER, shown_type
+from quorate.core.cells import COUNTER, has_names, shown_type
 from quorate.core.generations import generation_of
 from quorate.core.limits import ENDED_MAX
-from quorate.core.record import Record, Sibling
+from quorate.core.record import TOMBSTONE, Record, Sibling
 
 
 def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
@@ -56,7 +59,9 @@ def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
     if conflicts != "siblings":
         return resolve_last_write_wins(record)
     found = generation_of(record, now_ms)
-    if not found.siblings or winner(record.siblings).dot == found.siblings[-1].dot:
+    if not found.siblings:
+        return _without_tombstones(record) if has_names(record.cells) else record
+    if winner(record.siblings).dot == found.siblings[-1].dot:
         return record
     dots = [sibling.dot for sibling in found.siblings]
     shows_string = shown_type(found.siblings, found.cells) == COUNTER
@@ -77,6 +82,34 @@ def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
     inherited = [one for sibling in dropped for one in (*sibling.ends, sibling.operation) if one not in standing]
     siblings = sorted(kept + [_inheriting(one, inherited) for one in latest], key=attrgetter("dot"))
     return record if siblings == record.siblings else Record(record.clock, siblings, record.cells)
+
+
+def without_revived_cells(record: Record, now_ms: int) -> Record:
+    """A settled `record` without the expired cells that would live beside its winner alone.
+
+    It must be the merge of all replicas, because another may know a longer lifetime.
+    """
+    if len(record.siblings) < 2 or not has_names(record.cells):
+        return record
+    still_expired = set(generation_of(resolve_last_write_wins(record), now_ms).expired)
+    revived = set(generation_of(record, now_ms).expired) - still_expired
+    cells = tuple([cell for cell in record.cells if cell not in revived])
+    return Record(record.clock, record.siblings, cells) if revived else record
+
+
+def _without_tombstones(record: Record) -> Record:
+    """`record`, in which no string lives. If one has expired, the latest of those wins."""
+    shown = representatives(record.siblings)
+    strings = [one for one, other in zip(record.siblings, shown, strict=True) if other.kind != TOMBSTONE]
+    strings = [one for one in strings if one.kind != TOMBSTONE]
+    if not strings or winner(record.siblings) in strings:
+        return record
+    latest = winner(strings)
+    inherited = [
+        one for other in record.siblings if other not in strings for one in (*other.ends, other.operation) if one
+    ]
+    siblings = [_inheriting(one, inherited) if one is latest else one for one in strings]
+    return Record(record.clock, siblings, record.cells)
 
 
 def _inheriting(heir: Sibling, operations: list[int]) -> Sibling:

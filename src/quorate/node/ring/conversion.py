@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from quorate.core.buckets import DEFAULTS
-from quorate.core.conversion import settled
+from quorate.core.conversion import settled, without_revived_cells
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.hints import split_hint_key, unpack_hint
@@ -229,7 +229,8 @@ class Conversion:
         bucket, record = self._view.bucket_of(key), decode_record(body)
         if bucket.serialised and len(record.siblings) < 2:
             return body
-        return encode_record(settled(record, bucket.properties.conflicts, self._ports.clock.wall_ms()))
+        now_ms = self._ports.clock.wall_ms()
+        return encode_record(without_revived_cells(settled(record, bucket.properties.conflicts, now_ms), now_ms))
 
     async def _spread_all(self, copies: list[_Copy], rank: RingRank) -> None:
         while copies:
