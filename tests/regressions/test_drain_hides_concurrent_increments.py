@@ -52,6 +52,20 @@ def test_the_increments_count(conflicts: str, creation: str, writes: str, total:
     assert ttl_s - 15 <= cluster.call(cluster.first, on_key(0, "TTL @")) <= ttl_s
 
 
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("creation", CREATIONS)
+@pytest.mark.parametrize("drain", ["SET @ 0 EX 900 GET", "GETSET @ 0", "APPEND @ 0; EXPIRE @ 900; GETSET @ 0"])
+def test_they_count_if_their_side_has_begun_another_generation(conflicts: str, creation: str, drain: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    cluster.call(cluster.first, on_key(0, creation.replace(" 3", " 6")))
+    cluster.part(cluster.first, cluster.fallback)
+    cluster.call(cluster.first, on_key(0, "INCRBY @ 16; wait 100"))
+    assert not isinstance(cluster.call(cluster.second, on_key(0, drain)), Exception)
+    assert cluster.call(cluster.first, on_key(0, "wait 6500; INCRBY @ 32")) == 32
+    cluster.heal()
+    assert cluster.call(cluster.second, on_key(0, "wait 5000; GET @")) == b"48"
+
+
 @pytest.mark.parametrize("seed", range(4))
 def test_changes_of_the_lifetime_may_race_with_the_drains(seed: int) -> None:
     """One that has found a counter writes the cell `LATEST` again."""
@@ -92,10 +106,15 @@ def test_writes_renew_the_ttl_of_the_bucket_for_them(renewal: str) -> None:
     assert across_a_partition(Cluster("ttl=10"), "INCRBY @ 50", "INCRBY @ 7", writes) == b"7"
 
 
-@pytest.mark.parametrize("creation", ["SET @ 50", "SET @ 50 EX 500", "INCRBY @ 50", "INCRBY @ 50; EXPIRE @ 500"])
+@pytest.mark.parametrize("creation", ["SET @ 50", "INCRBY @ 50", "INCRBY @ 50; EXPIRE @ 500"])
 def test_increments_that_their_own_side_has_expired_stay_so(creation: str) -> None:
     writes = f"{LATER}; GETSET @ 0; GETSET @ 0"
     assert across_a_partition(Cluster(), creation, "EXPIRE @ 1; INCRBY @ 7", writes) == b"0"
+
+
+def test_the_drain_of_a_string_wins_over_a_concurrent_shorter_lifetime() -> None:
+    """The merge cannot tell that lifetime from the one that a drain has extended, and the longer one wins."""
+    assert across_a_partition(Cluster(), "SET @ 50 EX 500", "EXPIRE @ 1; INCRBY @ 7", f"{LATER}; GETSET @ 0") == b"7"
 
 
 @pytest.mark.parametrize("creation", CREATIONS)

@@ -28,20 +28,17 @@ def claimed_since(record: Record, found: Generation) -> int:
 
 
 def since_after_drain(record: Record, found: Generation, time: int) -> int:
-    """When the generation begins of a number that replaces `found` at the HLC `time`; `time`: it is a new one."""
+    """When the generation begins of a number that replaces `found` at the HLC `time`; `time`: it is a new one.
+
+    The claim reaches back to the beginning, because a replica that has seen the old lifetime end drops its own.
+    """
     strings = found.siblings
     is_continued = bool(strings) and found.since < strings[0].time
-    if is_continued or _may_be_prolonged(record, found):
-        return found.since
-    # Other replicas know this lifetime, so their claims reach `time` unless they have shortened it. The next drain may
-    # be too late for that, and has to find a generation that goes on.
-    return time - 1 if found.expiry_ms else time
+    return found.since if is_continued or found.expiry_ms or _may_be_prolonged(record, found) else time
 
 
 def _may_be_prolonged(record: Record, found: Generation) -> bool:
-    """Has a command changed the lifetime, or a write renewed the bucket's `ttl`?"""
-    if found.cells and found.expiry_ms and not found.own:
-        return True
+    """Has a command changed the lifetime?"""
     if any(cell.time >= found.since for cell in cells_of(record.cells, EXPIRY)):
         return True
     return any(one.kind // LIFETIME_CHANGED > 1 for one in found.siblings)  # Some puts begin at 1.
