@@ -39,6 +39,7 @@ RELEASES = [
     Release("6d0ffc43"),
     Release("34e1f704"),
     Release("95e852c3"),
+    Release("303cd1ce"),
 ]
 """Oldest first. To add a release, add its line."""
 CURRENT = Release("")

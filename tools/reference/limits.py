@@ -46,6 +46,8 @@ _DATA: Final = (
      f"{limits.EXPIRED_STRINGS_MAX} strings, {limits.EXPIRED_SUMS_MAX:,} partial sums or "
      f"{limits.EXPIRED_SKETCHES_MAX} sketches",
      "A write that needs more is [refused](../use/data-model.md#lifetimes)."),
+    ("Retries that a key remembers while a node is out of contact", f"{limits.RETRIES_MAX:,}",
+     "A further [retry](../use/consistency.md#retries) is not applied, and its outcome is unknown."),
     ("Hash, list, set or sorted set", f"{limits.MEMBERS_PAGED_MAX:,} elements and {_size(limits.BYTES_PAGED_MAX)}",
      "Limits clients' writes only. At feature level 1, a collection has the limit of one write."),
     ("One write of a collection", f"{limits.CELLS_MAX:,} elements and {_size(limits.CELLS_BYTES_MAX)}",

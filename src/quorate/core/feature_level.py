@@ -11,6 +11,7 @@ directories (`server.directory.data_directory`). A level is never lowered, and a
     4   Quorate 0.5
     5   Quorate 0.6
     6   Quorate 0.7
+    7   Quorate 0.8
 
 To change a stored or sent format: add a level, write the new form only if `ClusterMetadata.level` has reached it, and
 keep reading the old form. Programs send the range of levels that they accept as their wire version.
@@ -21,4 +22,4 @@ from __future__ import annotations
 from typing import Final
 
 FEATURE_LEVEL_MIN: Final = 1
-FEATURE_LEVEL_MAX: Final = 6
+FEATURE_LEVEL_MAX: Final = 7

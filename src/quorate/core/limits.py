@@ -92,6 +92,12 @@ ENDED_MAX: Final = 16
 """How many operations an event remembers to have put an end to: the latest."""
 READ_OPERATIONS_MIN: Final = 4
 """How many names of operations that it has read it keeps even if `ENDED_MAX` is reached."""
+RETRIES_MAX: Final = 4_096
+"""That a key remembers while a node is out of contact (`core.causality.retries`). It refuses more."""
+RETRIES_IN_CONTACT_MAX: Final = 2_048
+"""The same until a loss of contact is noticed: the latest."""
+ENDED_CEILING: Final = 1 << 20
+"""The lists of concurrent writes add up, so the format has room for those of all siblings."""
 REGISTER_OPERATIONS_MAX: Final = 64
 """How many of its last writes a key of a `conflicts=none` bucket recognises when they are repeated."""
 

@@ -17,6 +17,7 @@ from quorate.core.limits import (
     COMMIT_MARKS_MAX,
     CONTENT_TYPE_BYTES_MAX,
     CONTEXT_ENTRIES_MAX,
+    ENDED_CEILING,
     ENDED_MAX,
     READ_OPERATIONS_MIN,
     REGISTER_OPERATIONS_MAX,
@@ -37,6 +38,8 @@ VersionVector = dict[Actor, Counter]
 
 Operations = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_MAX + READ_OPERATIONS_MIN)]
 """Clients' operation ids."""
+Ended = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_CEILING)]
+"""Below feature level 7, it is no longer than `Operations`."""
 
 VALUE: Final = 0
 TOMBSTONE: Final = 1
@@ -68,7 +71,7 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     `time` is backdated (`core.conversion`)."""
     operation: Hash = 0
     """The client's operation id (0: none): siblings of one operation are one write that was retried."""
-    ended: Operations = ()
+    ended: Ended = ()
     """Retried operations that have come to their end: what this event has replaced, itself or through what it replaced,
     and its own if it was retried. Another attempt at one of them that turns up counts for nothing."""
     deleted: Operations = ()
@@ -328,7 +331,7 @@ class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
     time: Count = 0
     key_hash: Hash = 0
     """Which key it belongs to (`keyspace.key_hash`); 0: not known."""
-    ended: Operations = ()
+    ended: Ended = ()
     """Operations that had ended there (`Sibling.ended`)."""
     marks: Annotated[tuple[Mark, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
     """How much of each partial sum it has seen: a put with this context resets that much (`core.sums`)."""

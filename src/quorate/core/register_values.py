@@ -27,7 +27,9 @@ from quorate.core.causality.dotted_version_vectors import (
     has_ended,
     kind_of,
     update,
+    with_needed_retries,
 )
+from quorate.core.causality.retries import has_long_list
 from quorate.core.causality.version_vectors import end_of_block
 from quorate.core.causality.write_rules import Rules
 from quorate.core.cells import EXPIRY, has_names
@@ -229,6 +231,8 @@ class RegisterValue:
         seen = context_of(self.record)
         actor, time = self.next_event(self.record)
         record = update(self.record, seen, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
+        if has_long_list(record):  # From before a change of `conflicts`.
+            record = Record(record.clock, [with_needed_retries(record.siblings[0], 0, self._rules)], record.cells)
         self.record = shortened(record)
         self.dot = (actor, self.record.clock[actor])
         if operation and operation not in self.operations:

@@ -21,6 +21,7 @@ from quorate.core.causality.dotted_version_vectors import (
     update,
     with_bucket_lifetime,
     with_lifetime,
+    with_needed_retries,
 )
 from quorate.core.causality.drained_counters import DRAINED_COUNTERS_LEVEL, claimed_since, since_after_drain
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
@@ -259,7 +260,8 @@ class CellEvent:
         seen = context_of(record)
         if self.names_taken():
             seen = replace(seen, ended=(*seen.ended, *self.taken))
-        return update(record, seen, self.actor, self.time, value, content_type, kind, expiry_ms, 0).siblings[0]
+        new = update(record, seen, self.actor, self.time, value, content_type, kind, expiry_ms, 0).siblings[0]
+        return with_needed_retries(new, self.now_ms, self._rules)
 
     def _naming_taken(self, siblings: list[Sibling]) -> list[Sibling]:
         """Cells cannot name the puts that were taken. A tombstone beside a value could beat it, so the value does."""

@@ -28,6 +28,7 @@ from xxhash import xxh32_digest
 
 from quorate.core.causality.actor import epoch_of
 from quorate.core.causality.dotted_version_vectors import without_unread_strings
+from quorate.core.causality.retries import SHORT_LIST_MAX
 from quorate.core.errors import CallerError
 from quorate.core.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX, ENDED_MAX
 from quorate.core.old_formats.events import is_format_1, renumbered_context
@@ -62,6 +63,8 @@ def context_token(context: Context) -> bytes:
     if len(clock) > _ROOMY_ENTRIES_MAX or not in_order(clock) or context.unread:
         context = _canonical(context)
         clock = context.clock
+    if len(context.ended) > SHORT_LIST_MAX:
+        context = replace(context, ended=context.ended[-SHORT_LIST_MAX:])
     shown = context.shown
     if shown is not None and len(clock) + len(shown) > CONTEXT_ENTRIES_MAX:
         context = replace(context, shown=shown[: CONTEXT_ENTRIES_MAX - len(clock)])
@@ -117,6 +120,8 @@ def _with_marks(context: Context) -> bytes:
 
 
 def _check(context: Context) -> None:
+    if len(context.ended) > SHORT_LIST_MAX:
+        raise CallerError(f"malformed context: it lists too many operations; {_ADVICE}")
     if not (context.clock or context.key_hash) or len(context.clock) > CONTEXT_ENTRIES_MAX:
         raise CallerError(
             f"malformed context: {len(context.clock)} actors, and there are 1 to {CONTEXT_ENTRIES_MAX}; {_ADVICE}"

@@ -39,11 +39,14 @@ from quorate.core.causality.origins import (
     stamp_of,
     with_latest_lifetimes,
 )
+from quorate.core.causality.retries import NAME_BITS, SHORT_LIST_MAX, TIME_PREFIX, is_time, still_needed
 from quorate.core.causality.version_vectors import BLOCK, descends, end_of_block, join
+from quorate.core.causality.write_rules import Rules
 from quorate.core.cells import latest_time
 from quorate.core.limits import (
     CLOCK_SKEW_MAX_MS,
     CONTEXT_ENTRIES_MAX,
+    ENDED_CEILING,
     ENDED_MAX,
     READ_OPERATIONS_MIN,
     REQUEST_TIMEOUT_MAX_MS,
@@ -70,7 +73,6 @@ NAMED_PUTS_LEVEL: Final = 3
 NAMED_OPERATIONS_LEVEL: Final = 6
 """The feature level from which writes store `name_of_operation`."""
 _COUNTS_BY_EXPIRY_LEVEL: Final = 3
-_NAME_BITS: Final = 40
 _DOT_PREFIX: Final = 0x7A11ED
 _OPERATION_PREFIX: Final = 0x7A11EE
 
@@ -231,15 +233,38 @@ def update(
 
 def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
     """As many of these operations as an event remembers, each once. Ids of clients are kept first: the attempts of a
-    write that was retried can arrive much later than the writes that derived names stand for."""
+    write that was retried can arrive much later than the writes that derived names stand for.
+
+    With the time of a retry, all those ids stay, and the latest time comes last (`retries`).
+    """
     once = tuple(dict.fromkeys(ended))
+    latest_retry = 0
+    for one in once:
+        if is_time(one) and one > latest_retry:
+            latest_retry = one
+    if not latest_retry:
+        return _short_list(once)
+    once = tuple([one for one in once if not is_time(one)])
+    short = set(_short_list(once))
+    return (*[one for one in once if one in short or not is_derived(one)][1 - ENDED_CEILING :], latest_retry)
+
+
+def with_needed_retries(sibling: Sibling, now_ms: int, rules: Rules) -> Sibling:
+    """A new `sibling`, without the retries whose attempts have all arrived."""
+    if len(sibling.ended) <= SHORT_LIST_MAX:
+        return sibling
+    return replace(sibling, ended=latest_of(still_needed(sibling.ended, now_ms, rules)))
+
+
+def _short_list(once: tuple[int, ...]) -> tuple[int, ...]:
     if len(once) <= ENDED_MAX:
         return once
     derived = [one for one in once if is_derived(one)]
     spared = [one for one in derived if names_operation(one)][-READ_OPERATIONS_MIN:]
     dropped = [one for one in derived if one not in spared][: len(once) - ENDED_MAX]
-    others = [one for one in once if one not in dropped and one not in spared][-ENDED_MAX:]
-    return tuple([one for one in once if one in others or one in spared])
+    gone = {*dropped, *spared}
+    kept = {*[one for one in once if one not in gone][-ENDED_MAX:], *spared}
+    return tuple([one for one in once if one in kept])
 
 
 def name_of_put(sibling: Sibling) -> int:
@@ -253,12 +278,12 @@ def name_of_put(sibling: Sibling) -> int:
 
 def name_of_dot(actor: Actor, counter: int) -> int:
     digest = xxh3_64_intdigest(f"{actor}:{end_of_block(counter)}".encode())
-    return _DOT_PREFIX << _NAME_BITS | digest >> 64 - _NAME_BITS
+    return _DOT_PREFIX << NAME_BITS | digest >> 64 - NAME_BITS
 
 
 def name_of_operation(operation: int) -> int:
     """Ends all attempts at a write, as its id does. But in `Sibling.ended` it does not push out the ids of retries."""
-    return _OPERATION_PREFIX << _NAME_BITS | xxh3_64_intdigest(b"", operation) >> 64 - _NAME_BITS
+    return _OPERATION_PREFIX << NAME_BITS | xxh3_64_intdigest(b"", operation) >> 64 - NAME_BITS
 
 
 def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool, level: int) -> list[int]:
@@ -302,11 +327,11 @@ def _is_recent(time: int, now_ms: int) -> bool:
 
 def is_derived(operation: int) -> bool:
     """True if no client has chosen this id."""
-    return operation >> _NAME_BITS in (_DOT_PREFIX, _OPERATION_PREFIX)
+    return operation >> NAME_BITS in (_DOT_PREFIX, _OPERATION_PREFIX, TIME_PREFIX)
 
 
 def names_operation(name: int) -> bool:
-    return name >> _NAME_BITS == _OPERATION_PREFIX
+    return name >> NAME_BITS == _OPERATION_PREFIX
 
 
 def change_lifetime(

@@ -14,6 +14,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.core.buckets import needs_serialised
+from quorate.core.causality.retries import has_long_list, is_cut
 from quorate.core.causality.write_rules import HEALTHY
 from quorate.core.cells import EXPIRY, has_names
 from quorate.core.changes import ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, Change, long_write_ms
@@ -110,9 +111,10 @@ def _size_of(changes: tuple[Change, ...]) -> int:
     return sum([len(change.value) for change in changes if isinstance(change.value, bytes)])
 
 
-def _has_read_cells(request: PutRequest) -> bool:
+def _may_lack_parts(request: PutRequest) -> bool:
+    """True if its context is of a key with cells, or with many retries."""
     context = request.context
-    return context is not None and (bool(context.marks) or context.since > 0)
+    return context is not None and (bool(context.marks) or context.since > 0 or is_cut(context.ended))
 
 
 def _holds_cells(record: Record | None) -> bool:
@@ -490,7 +492,7 @@ class Coordinator:
         elif changes or bucket.serialised:
             self.queues.do(key, request, w, timeout_ms, reply)
         elif (
-            (request.repeated or _has_read_cells(request)) and not caught_up and repeats.needs_read(request, placement)
+            (request.repeated or _may_lack_parts(request)) and not caught_up and repeats.needs_read(request, placement)
         ):
             then = partial(self._put_caught_up, request, reply)
             repeat_reads.catch_up(self, bucket, placement, key, request, timeout_ms, then)
@@ -529,7 +531,8 @@ class Coordinator:
             if earlier is not None and isinstance(earlier, Failure):
                 reply(self.load.put_failed(earlier))
                 return
-            rules = rules_of(self, key, bucket, placement) if _spares_expired(request) else HEALTHY
+            needs_rules = _spares_expired(request) or has_long_list(found[0])
+            rules = rules_of(self, key, bucket, placement) if needs_rules else HEALTHY
             result, body, marker, previous_digest, replaces_all = earlier or self._paged_puts.coordinate(
                 key, found, request, bucket.ttl_ms, bucket.last_write_wins, first, rules
             )

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from quorate.core.causality.retries import is_cut
 from quorate.core.causality.version_vectors import descends
 from quorate.core.errors import PeerError, StorageError
 from quorate.core.messages import Read, Status
@@ -70,9 +71,9 @@ async def _catch_up(
 
 
 def _lacks_version(coordinator: Coordinator, key: bytes, request: PutRequest) -> bool:
-    """True if the put has to spare expired cells, and its context may come from a read in another region."""
+    """True if the put needs expired cells or retries of the version that was read, perhaps in another region."""
     context = request.context
-    if context is None or not context.since:
+    if context is None or not (context.since or is_cut(context.ended)):
         return False
     try:
         record = coordinator.storage.records.previous(key)[0]

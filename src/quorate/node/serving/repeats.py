@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.core.causality.dotted_version_vectors import has_ended, without_unseen_rounds
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
+from quorate.core.causality.retries import KEY_IS_FULL, has_long_list, is_cut, is_full
 from quorate.core.causality.unread import context_after_put
 from quorate.core.causality.version_vectors import descends
 from quorate.core.causality.write_rules import EXPIRED_KEPT_MS
@@ -28,6 +29,7 @@ from quorate.core.record import Record, encode_record
 from quorate.core.record_types import PARTIAL
 from quorate.core.removals import overlap
 from quorate.core.store import FIRST_ATTEMPT, Failure, PutRequest, PutResult
+from quorate.node.serving.rules import rules_of
 from quorate.node.storage.new_versions import Coordinated
 from quorate.node.storage.records import Previous
 from quorate.node.view import Placement
@@ -43,11 +45,13 @@ _CALL_MS_MIN: Final = 2_000
 
 def needs_read(request: PutRequest, placement: Placement) -> bool:
     """True if this node must read the others first (`repeat_reads`): to judge a repeat, or to find the totals of
-    counters that the context lacks, or the expired values that it spares."""
+    counters or the retries that the context lacks, or the expired values that it spares."""
     if not placement.coordinates:
         return False
     context = request.context
-    return is_repeat(request) or (context is not None and (PARTIAL in context.marks or context.since > 0))
+    if context is not None and (PARTIAL in context.marks or context.since > 0 or is_cut(context.ended)):
+        return True
+    return is_repeat(request)
 
 
 def is_repeat(request: PutRequest) -> bool:
@@ -74,6 +78,10 @@ def judge(
         return Failure("unknown", FORGOTTEN)
     if not request.repeated or shows(record, request.operation):
         return None
+    if has_long_list(record):
+        bucket = coordinator.view.bucket(request.bucket)
+        if is_full(record, rules_of(coordinator, key, bucket, placement)):
+            return Failure("unknown", KEY_IS_FULL)
     if not is_within_call(request) and _is_cut_off(coordinator, placement, request):
         return Failure("unknown", CUT_OFF)
     waited_ms = coordinator.waited_ms(request, left_ms)

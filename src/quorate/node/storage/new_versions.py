@@ -37,11 +37,13 @@ from quorate.core.causality.dotted_version_vectors import (
     update,
     winner,
     with_all_attempts,
+    with_needed_retries,
     with_puts_read,
     without_unseen_rounds,
 )
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.causality.late_extensions import spared_strings, with_room
+from quorate.core.causality.retries import RETRIES_LEVEL, has_long_list, time_of_retry
 from quorate.core.causality.unread import (
     clock_before,
     context_after_put,
@@ -193,7 +195,8 @@ class NewVersions:
     ) -> Coordinated:
         """Make the record that `request` leads to. Nothing is written yet.
 
-        `ttl_ms`: the lifetime of values that have none of their own. `rules`: for a context that spares expired values.
+        `ttl_ms`: the lifetime of values that have none of their own. `rules`: for a context that spares expired values,
+        and for a long list of retries.
         Raises `Overloaded` if no epoch is at hand, and `CallerError` for the context of another key, the operation id
         of another write, or too many siblings or expired values.
         """
@@ -302,7 +305,7 @@ class NewVersions:
         operation = request.operation
         seen = None if request.context is None else without_unseen_rounds(record, request.context)
         if request.repeated and operation not in done.ended:
-            named = replace(done, ended=latest_of((*done.ended, operation)))
+            named = replace(done, ended=latest_of((*self._timed(done.ended), operation)))
             event, marker = self._gone_on(named, marker, context_of(record).time, record.clock)
             record = sync(record, Record({done.actor: done.counter, event.actor: event.counter}, [event]))
             done = event
@@ -353,8 +356,13 @@ class NewVersions:
         if kind == TOMBSTONE and expiry_ms and not replaces_all:
             time = min(context.time + 1, time)
         read = record if record is None or not unread else without_strings(record, unread)
+        if repeated and operation:
+            context = replace(context, ended=self._timed(context.ended))
         new = update(read, context, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
         dot = (actor, new.clock[actor])
+        if rules is not HEALTHY and has_long_list(new):
+            siblings = [with_needed_retries(one, now_ms, rules) if one.dot == dot else one for one in new.siblings]
+            new = Record(new.clock, siblings, new.cells)
         if record is not None and keeps_cells is not None:
             new = Record(new.clock, new.siblings, unseen_cells(record.cells, replaced))
         if since and record is not None:
@@ -366,6 +374,10 @@ class NewVersions:
             return PutResult(client_context(new, name), 1), encode_record(new), marker, previous_digest, replaces_all
         result = _result_beside_others(record, new, actor, replaced, name, since)
         return result, encode_record(new), marker, previous_digest, replaces_all
+
+    def _timed(self, ended: tuple[int, ...]) -> tuple[int, ...]:
+        """`ended` for a retry that is written now."""
+        return (*ended, time_of_retry(self._clock.wall_ms())) if self._view.level >= RETRIES_LEVEL else ended
 
     def _actor_of_put(self, record: Record | None, marker: int, replaced: VersionVector | None) -> tuple[Actor, int]:
         """Also returns the marker. `marker` 0: this store cannot vouch for it. `replaced` None: everything."""
