@@ -87,15 +87,36 @@ def test_the_returning_node_finds_the_retries_that_a_token_lacks() -> None:
     assert values_after_return(cluster) == {()}
 
 
+def test_a_node_that_cannot_find_them_refuses_the_token() -> None:
+    cluster = after_a_failure()
+    refused = cluster.put(cluster.first, KEY, b"new", decode_context(read_token(cluster)), w=1)
+    assert isinstance(refused, Failure) and refused.kind == "unavailable"
+    assert values_after_return(cluster) == {(b"50",)}
+
+
+def test_a_fallback_may_hold_the_attempt_for_long() -> None:
+    cluster = Cluster()
+    for other in set(cluster.nodes) - {cluster.fallback}:
+        cluster.cut(cluster.fallback, other)
+    cluster.world.run(2_000)
+    assert isinstance(cluster.put(cluster.fallback, KEY, b"25", operation=25, w=1), PutResult)
+    for operation in range(1, CLIENTS + 1):
+        assert isinstance(retry(cluster, operation), PutResult)
+    cluster.world.run(181_000)
+    cluster.pass_time_in_touch()
+    assert cluster.call(cluster.second, "DEL b:{k}") == 1
+    assert values_after_return(cluster) == {()}
+
+
 @pytest.mark.parametrize("line", ["SET b:{k} new", "APPEND b:{k} +", "DEL b:{k}"])
 def test_the_list_is_short_again_once_all_attempts_have_arrived(line: str) -> None:
     cluster = after_a_failure()
     assert values_after_return(cluster) == {(b"50",)}
-    cluster.call(cluster.second, "wait 61000; SET b:{k} early")
+    cluster.call(cluster.second, "wait 181000; SET b:{k} early")
     assert listed(cluster) > CLIENTS
     cluster.pass_time_in_touch()
     cluster.call(cluster.second, line)
-    assert listed(cluster) <= retries.SHORT_LIST_MAX
+    assert listed(cluster) < retries.SHORT_LIST_MAX
 
 
 @pytest.mark.sources

@@ -39,7 +39,7 @@ from quorate.core.causality.origins import (
     stamp_of,
     with_latest_lifetimes,
 )
-from quorate.core.causality.retries import NAME_BITS, SHORT_LIST_MAX, TIME_PREFIX, is_time, still_needed
+from quorate.core.causality.retries import is_long, is_time, still_needed
 from quorate.core.causality.version_vectors import BLOCK, descends, end_of_block, join
 from quorate.core.causality.write_rules import Rules
 from quorate.core.cells import latest_time
@@ -73,6 +73,7 @@ NAMED_PUTS_LEVEL: Final = 3
 NAMED_OPERATIONS_LEVEL: Final = 6
 """The feature level from which writes store `name_of_operation`."""
 _COUNTS_BY_EXPIRY_LEVEL: Final = 3
+_NAME_BITS: Final = 40
 _DOT_PREFIX: Final = 0x7A11ED
 _OPERATION_PREFIX: Final = 0x7A11EE
 
@@ -251,7 +252,7 @@ def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
 
 def with_needed_retries(sibling: Sibling, now_ms: int, rules: Rules) -> Sibling:
     """A new `sibling`, without the retries whose attempts have all arrived."""
-    if len(sibling.ended) <= SHORT_LIST_MAX:
+    if not is_long(sibling.ended):
         return sibling
     return replace(sibling, ended=latest_of(still_needed(sibling.ended, now_ms, rules)))
 
@@ -278,12 +279,12 @@ def name_of_put(sibling: Sibling) -> int:
 
 def name_of_dot(actor: Actor, counter: int) -> int:
     digest = xxh3_64_intdigest(f"{actor}:{end_of_block(counter)}".encode())
-    return _DOT_PREFIX << NAME_BITS | digest >> 64 - NAME_BITS
+    return _DOT_PREFIX << _NAME_BITS | digest >> 64 - _NAME_BITS
 
 
 def name_of_operation(operation: int) -> int:
     """Ends all attempts at a write, as its id does. But in `Sibling.ended` it does not push out the ids of retries."""
-    return _OPERATION_PREFIX << NAME_BITS | xxh3_64_intdigest(b"", operation) >> 64 - NAME_BITS
+    return _OPERATION_PREFIX << _NAME_BITS | xxh3_64_intdigest(b"", operation) >> 64 - _NAME_BITS
 
 
 def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool, level: int) -> list[int]:
@@ -327,11 +328,11 @@ def _is_recent(time: int, now_ms: int) -> bool:
 
 def is_derived(operation: int) -> bool:
     """True if no client has chosen this id."""
-    return operation >> NAME_BITS in (_DOT_PREFIX, _OPERATION_PREFIX, TIME_PREFIX)
+    return operation >> _NAME_BITS in (_DOT_PREFIX, _OPERATION_PREFIX) or is_time(operation)
 
 
 def names_operation(name: int) -> bool:
-    return name >> NAME_BITS == _OPERATION_PREFIX
+    return name >> _NAME_BITS == _OPERATION_PREFIX
 
 
 def change_lifetime(

@@ -28,6 +28,7 @@ class Rules:
         "linear",
         "losses",
         "lost_contact_ms",
+        "misses_member",
         "seen_changes",
         "ttl_ms",
     )
@@ -42,6 +43,8 @@ class Rules:
         self.last_write_wins = False
         self.apart_since_ms = apart_since_ms
         """Since when (Unix milliseconds) a replica is out of touch, and may know a longer lifetime; 0: none is."""
+        self.misses_member = False
+        """Some member is unreachable, which need not be a replica of the key."""
         self.has_other_regions = False
         """The key has replicas there, so an acknowledged change of its lifetime may still be under way."""
         self.contact_changed_ms = 0

@@ -14,7 +14,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.core.buckets import needs_serialised
-from quorate.core.causality.retries import has_long_list, is_cut
+from quorate.core.causality.retries import has_long_list
 from quorate.core.causality.write_rules import HEALTHY
 from quorate.core.cells import EXPIRY, has_names
 from quorate.core.changes import ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, Change, long_write_ms
@@ -114,7 +114,7 @@ def _size_of(changes: tuple[Change, ...]) -> int:
 def _may_lack_parts(request: PutRequest) -> bool:
     """True if its context is of a key with cells, or with many retries."""
     context = request.context
-    return context is not None and (bool(context.marks) or context.since > 0 or is_cut(context.ended))
+    return context is not None and (bool(context.marks) or repeats.needs_version(context))
 
 
 def _holds_cells(record: Record | None) -> bool:
@@ -526,7 +526,12 @@ class Coordinator:
                 self.put(_as_changes(request, self.ports.clock.wall_ms(), timeout_ms), reply)
                 return
             earlier = repeats.judge(self, placement, key, found, request, timeout_ms) if request.operation else None
-            if earlier is None and first is None and request.context is not None and request.context.since:
+            if (
+                earlier is None
+                and first is None
+                and request.context is not None
+                and repeats.needs_version(request.context)
+            ):
                 earlier = repeats.lacks_version(self, placement, found[0], request)
             if earlier is not None and isinstance(earlier, Failure):
                 reply(self.load.put_failed(earlier))

@@ -6,7 +6,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from quorate.core.causality.retries import is_cut
 from quorate.core.causality.version_vectors import descends
 from quorate.core.errors import PeerError, StorageError
 from quorate.core.messages import Read, Status
@@ -16,7 +15,7 @@ from quorate.core.store import Failure, GetResult, PutRequest
 from quorate.node.peers.gather import Answers, ask
 from quorate.node.peers.steps import Wait, run, together
 from quorate.node.serving.get_operation import GetOperation
-from quorate.node.serving.repeats import is_repeat, is_within_call
+from quorate.node.serving.repeats import is_repeat, is_within_call, needs_version
 from quorate.node.storage.commit_queue import no_waiter
 from quorate.node.view import BucketView, Placement
 
@@ -73,7 +72,7 @@ async def _catch_up(
 def _lacks_version(coordinator: Coordinator, key: bytes, request: PutRequest) -> bool:
     """True if the put needs expired cells or retries of the version that was read, perhaps in another region."""
     context = request.context
-    if context is None or not (context.since or is_cut(context.ended)):
+    if context is None or not needs_version(context):
         return False
     try:
         record = coordinator.storage.records.previous(key)[0]

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.core.causality.dotted_version_vectors import has_ended, without_unseen_rounds
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
-from quorate.core.causality.retries import KEY_IS_FULL, has_long_list, is_cut, is_full
+from quorate.core.causality.retries import KEY_IS_FULL, has_long_list, is_full, is_long
 from quorate.core.causality.unread import context_after_put
 from quorate.core.causality.version_vectors import descends
 from quorate.core.causality.write_rules import EXPIRED_KEPT_MS
@@ -25,7 +25,7 @@ from quorate.core.keyspace import key_hash
 from quorate.core.messages import NO_PREVIOUS
 from quorate.core.operations import AGE_ASSUMED, FORGOTTEN, age_of, done_before, shows
 from quorate.core.pages.puts import unread
-from quorate.core.record import Record, encode_record
+from quorate.core.record import Context, Record, encode_record
 from quorate.core.record_types import PARTIAL
 from quorate.core.removals import overlap
 from quorate.core.store import FIRST_ATTEMPT, Failure, PutRequest, PutResult
@@ -49,9 +49,15 @@ def needs_read(request: PutRequest, placement: Placement) -> bool:
     if not placement.coordinates:
         return False
     context = request.context
-    if context is not None and (PARTIAL in context.marks or context.since > 0 or is_cut(context.ended)):
+    if context is not None and (PARTIAL in context.marks or needs_version(context)):
         return True
     return is_repeat(request)
+
+
+def needs_version(context: Context) -> bool:
+    """True if a put with this context must build on the version that was read: it spares expired cells of it
+    (`core.causality.unread`), or passes on more retries than a token holds (`core.causality.retries`)."""
+    return context.since > 0 or is_long(context.ended)
 
 
 def is_repeat(request: PutRequest) -> bool:
@@ -93,9 +99,11 @@ def judge(
 def lacks_version(
     coordinator: Coordinator, placement: Placement, record: Record | None, request: PutRequest
 ) -> Failure | None:
-    """A put can spare only the expired cells that its coordinator holds (`core.causality.unread`)."""
+    """The refusal of a put whose context `needs_version`, if its coordinator does not hold that."""
     context = request.context
-    if context is None or shows(record, request.operation) or (record and descends(record.clock, context.clock)):
+    if context is None or not needs_version(context):
+        return None
+    if shows(record, request.operation) or (record and descends(record.clock, context.clock)):
         return None
     is_old = (context.time >> LOGICAL_BITS) + EXPIRED_KEPT_MS < coordinator.ports.clock.wall_ms()
     if is_old and placement.coordinates and all(map(coordinator.peers.usable, placement.others)):
