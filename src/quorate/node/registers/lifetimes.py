@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import ALWAYS, ASSIGN, IF_UNCHANGED, Change
+from quorate.core.changes import ALWAYS, ASSIGN, GET_AND_EXPIRE, IF_PRESENT, IF_UNCHANGED, SWAPS_LEVEL, Change
 from quorate.core.record import Context
 from quorate.core.store import Failure, GetRequest, GetResult, LifetimeRequest, LifetimeResult, PutRequest, PutResult
 
@@ -15,7 +16,11 @@ if TYPE_CHECKING:
 
 
 class RegisterLifetime:
-    """A change in flight. One that leaves collections as they are has to read first."""
+    """A change in flight.
+
+    Below feature level 4, one that leaves collections as they are has to read first, and begins again whenever another
+    write comes between. On a busy key, that can take up all its time.
+    """
 
     __slots__ = ("_coordinator", "_ends_ms", "_reply", "_request")
 
@@ -33,11 +38,14 @@ class RegisterLifetime:
 
     def start(self) -> None:
         request = self._request
-        if request.strings_only:
+        if not request.strings_only:
+            self._change(ASSIGN, ALWAYS)
+        elif self._coordinator.view.level >= SWAPS_LEVEL:
+            # Only the receipt of a conditional write keeps the value, which a repeat must return (`core.receipts`).
+            self._change(GET_AND_EXPIRE, IF_PRESENT)
+        else:
             get = GetRequest(request.bucket, request.key, timeout_ms=self._left_ms())
             self._coordinator.get(get, self._on_read)
-        else:
-            self._change(None)
 
     def _on_read(self, result: GetResult | Failure) -> None:
         if isinstance(result, Failure):
@@ -45,26 +53,25 @@ class RegisterLifetime:
         elif result.collection is not None:
             self._reply(LifetimeResult([], result.collection))
         else:
-            self._change(result.context)
+            self._change(ASSIGN, IF_UNCHANGED, result.context)
 
-    def _change(self, seen: Context | None) -> None:
-        """`seen`: only if nothing has been written since."""
+    def _change(self, action: int, condition: int, seen: Context | None = None) -> None:
         request = self._request
-        change = Change(ASSIGN, EXPIRY, request.expiry_ms, request.conditions)
+        change = Change(action, EXPIRY, request.expiry_ms, request.conditions)
         put = PutRequest(
             request.bucket,
             request.key,
             context=seen,
             timeout_ms=self._left_ms(),
             changes=(change,),
-            condition=ALWAYS if seen is None else IF_UNCHANGED,
+            condition=condition,
         )
-        self._coordinator.put(put, self._on_changed)
+        self._coordinator.put(put, partial(self._on_changed, condition))
 
-    def _on_changed(self, result: PutResult | Failure) -> None:
+    def _on_changed(self, condition: int, result: PutResult | Failure) -> None:
         if isinstance(result, Failure):
             self._reply(result)
-        elif result.outcomes or result.done:
+        elif result.outcomes or result.done or condition != IF_UNCHANGED:
             before = result.before
             assert before is not None, "a change of the lifetime tells what there was"
             self._reply(LifetimeResult(before.siblings, before.collection, result.done))
