@@ -4,21 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import ALWAYS, ASSIGN, GET_AND_EXPIRE, IF_PRESENT, IF_UNCHANGED, SWAPS_LEVEL, Change
+from quorate.core.changes import ALWAYS, ASSIGN, GET_AND_EXPIRE, IF_PRESENT, IF_UNCHANGED, Change
 from quorate.core.record import Context
 from quorate.core.store import Failure, GetRequest, GetResult, LifetimeRequest, LifetimeResult, PutRequest, PutResult
 
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
 
+_ONE_WRITE_LEVEL: Final = 6
+"""From this level on, all members are known to apply `GET_AND_EXPIRE` to a register."""
+
 
 class RegisterLifetime:
     """A change in flight.
 
-    Below feature level 4, one that leaves collections as they are has to read first, and begins again whenever another
+    Below feature level 6, one that leaves collections as they are has to read first, and begins again whenever another
     write comes between. On a busy key, that can take up all its time.
     """
 
@@ -40,7 +43,7 @@ class RegisterLifetime:
         request = self._request
         if not request.strings_only:
             self._change(ASSIGN, ALWAYS)
-        elif self._coordinator.view.level >= SWAPS_LEVEL:
+        elif self._coordinator.view.level >= _ONE_WRITE_LEVEL:
             # Only the receipt of a conditional write keeps the value, which a repeat must return (`core.receipts`).
             self._change(GET_AND_EXPIRE, IF_PRESENT)
         else:

@@ -526,12 +526,7 @@ class Coordinator:
                 self.put(_as_changes(request, self.ports.clock.wall_ms(), timeout_ms), reply)
                 return
             earlier = repeats.judge(self, placement, key, found, request, timeout_ms) if request.operation else None
-            if (
-                earlier is None
-                and first is None
-                and request.context is not None
-                and repeats.needs_version(request.context)
-            ):
+            if earlier is None and first is None and request.context is not None:
                 earlier = repeats.lacks_version(self, placement, found[0], request)
             if earlier is not None and isinstance(earlier, Failure):
                 reply(self.load.put_failed(earlier))
