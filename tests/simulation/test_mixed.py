@@ -112,6 +112,11 @@ def test_a_conversion_does_not_revive_increments_that_expired_with_a_concurrent_
     assert run(76_000_501, MIXED).violations == []
 
 
+@pytest.mark.slow
+def test_a_drain_can_leave_the_lifetime_that_an_unseen_value_has_got() -> None:
+    assert run(77_001_099, MIXED).violations == []
+
+
 def test_two_processes_produce_the_same_run() -> None:
     options = SimOptions(workload="mixed", seconds=20, features=("none", "lww", "script", "expire", "race", "fault"))
     assert [difference for _, difference in run_twice([1, 2], options, jobs=2)] == [None, None]

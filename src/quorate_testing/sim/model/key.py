@@ -192,7 +192,7 @@ class Key:
     def continue_generation(self, before: Lifetime) -> None:
         """The new value's lifetime also applies to the writes that are concurrent with the replacement."""
         if not self._step.alone and not self.choose.maybe():
-            [fact] = [fact for fact in self.live if fact.type == LIFETIME]
+            [fact] = [fact for fact in self.live if fact.type == LIFETIME and fact.write == self._step.write]
             self._remove([fact])
             self.add(LIFETIME, "", fact.value._replace(since=before.since))
 
