@@ -122,6 +122,9 @@ def test_a_row_whose_id_is_forgotten_is_reported_and_not_stored_again(
         run_import(tmp_path, Calls(cluster, last=1))
     for operation in range(1, 100):  # Marked writes push the row's id out of the record.
         assert isinstance(cluster.put(1, b"changed", b"later", operation=operation, repeated=True), PutResult)
+    cluster.world.run(181_000)  # The key keeps all retries for a while.
+    cluster.pass_time_in_touch()
+    assert isinstance(cluster.put(1, b"changed", b"later"), PutResult)
     cluster.world.run(20)
     for number in (1, 2, 3):
         cluster.kill(number)
