@@ -43,7 +43,7 @@ from quorate.core.causality.dotted_version_vectors import (
 )
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.causality.late_extensions import spared_strings, with_room
-from quorate.core.causality.retries import RETRIES_LEVEL, has_long_list, time_of_retry
+from quorate.core.causality.retries import RETRIES_LEVEL, time_of_retry
 from quorate.core.causality.unread import (
     clock_before,
     context_after_put,
@@ -69,6 +69,7 @@ from quorate.core.record import (
     TOMBSTONE,
     Actor,
     Context,
+    Dot,
     Record,
     Sibling,
     VersionVector,
@@ -155,6 +156,12 @@ def _has_lost(here: Record, new: Record, told: Context, last_write_wins: bool) -
         return last_write_wins and bool(here.siblings) and told.time < context_of(here).time
     operations = [one.operation for one in new.siblings if one.operation]
     return any(one in told.ended or name_of_operation(one) in told.ended for one in operations)
+
+
+def _without_old_retries(new: Record, dot: Dot, now_ms: int, rules: Rules) -> Record:
+    """Only the new event `dot` may change its list."""
+    siblings = [with_needed_retries(one, now_ms, rules) if one.dot == dot else one for one in new.siblings]
+    return Record(new.clock, siblings, new.cells)
 
 
 def _with_origin(made: Coordinated, origin: tuple[int, ...]) -> Coordinated:
@@ -356,24 +363,26 @@ class NewVersions:
         if kind == TOMBSTONE and expiry_ms and not replaces_all:
             time = min(context.time + 1, time)
         read = record if record is None or not unread else without_strings(record, unread)
-        if repeated and operation:
-            context = replace(context, ended=self._timed(context.ended))
+        context = replace(context, ended=self._timed(context.ended)) if repeated and operation else context
         new = update(read, context, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
         dot = (actor, new.clock[actor])
-        if rules is not HEALTHY and has_long_list(new):
-            siblings = [with_needed_retries(one, now_ms, rules) if one.dot == dot else one for one in new.siblings]
-            new = Record(new.clock, siblings, new.cells)
+        new = new if rules is HEALTHY else _without_old_retries(new, dot, now_ms, rules)
         if record is not None and keeps_cells is not None:
             new = Record(new.clock, new.siblings, unseen_cells(record.cells, replaced))
         if since and record is not None:
             new = with_unread(new, record, since, unread, dot, now_ms, rules)
-        before = () if record is None else record.cells
-        if (before or context.marks) and writes_level_2(record, self._view.level):
-            new = Record(new.clock, new.siblings, with_marks(before, new.cells, context.marks, dot, time))
+        new = self._with_marks(record, new, context, dot, time)
         if len(new.siblings) == 1 and not new.cells:
             return PutResult(client_context(new, name), 1), encode_record(new), marker, previous_digest, replaces_all
         result = _result_beside_others(record, new, actor, replaced, name, since)
         return result, encode_record(new), marker, previous_digest, replaces_all
+
+    def _with_marks(self, record: Record | None, new: Record, context: Context, dot: Dot, time: int) -> Record:
+        """`new`, with marks for the sums that its event has reset in `record`."""
+        before = () if record is None else record.cells
+        if (before or context.marks) and writes_level_2(record, self._view.level):
+            return Record(new.clock, new.siblings, with_marks(before, new.cells, context.marks, dot, time))
+        return new
 
     def _timed(self, ended: tuple[int, ...]) -> tuple[int, ...]:
         """`ended` for a retry that is written now."""
