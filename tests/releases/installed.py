@@ -40,6 +40,7 @@ RELEASES = [
     Release("34e1f704"),
     Release("95e852c3"),
     Release("303cd1ce"),
+    Release("17cf899e"),
 ]
 """Oldest first. To add a release, add its line."""
 CURRENT = Release("")

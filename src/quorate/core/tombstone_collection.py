@@ -73,6 +73,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorate.core.causality.beaten import is_beaten
 from quorate.core.causality.dotted_version_vectors import context_of, live_siblings, representatives
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.cells import has_names, latest_time
@@ -115,12 +116,16 @@ def collectable(record: Record, horizon_ms: int) -> bool:
 
 def _dead_since_each(siblings: list[Sibling]) -> list[int]:
     """`dead_since_ms` of each. When the one by which readers go in its place is dead, a sibling is as well, and must
-    not be left to come to light."""
+    not be left to come to light. A beaten one is dead since the winner was written."""
     if len(siblings) == 1:
         return [dead_since_ms(siblings[0])]
     as_read = {one.dot: one for one in live_siblings(Record({}, siblings), 0)}  # A later value may shorten a lifetime.
     shown = [as_read.get(one.dot, one) for one in representatives(siblings)]
-    return [min(dead_since_ms(sibling), dead_since_ms(shown[place])) for place, sibling in enumerate(siblings)]
+    found = []
+    for sibling, other in zip(siblings, shown, strict=True):
+        is_hidden = is_beaten(sibling) and not is_beaten(other)
+        found.append(min(other.time >> LOGICAL_BITS if is_hidden else dead_since_ms(sibling), dead_since_ms(other)))
+    return found
 
 
 def may_be_collected(record: Record, stamp: int) -> bool:

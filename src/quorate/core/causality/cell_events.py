@@ -11,6 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.core.causality.beaten import is_beaten, unbeaten
 from quorate.core.causality.cells import place_of
 from quorate.core.causality.dotted_version_vectors import (
     NAMED_PUTS_LEVEL,
@@ -239,7 +240,8 @@ class CellEvent:
         if self.cleared or not self.merges:
             return []
         after_ms = 0 if self._rules.apart_since_ms else max(0, self.now_ms - EXPIRED_KEPT_MS)
-        strings = [one for one in self._record.siblings if one.kind != TOMBSTONE and one.time < self.found.since]
+        siblings = unbeaten(self._record.siblings)
+        strings = [one for one in siblings if one.kind != TOMBSTONE and one.time < self.found.since]
         return [one for one in strings if after_ms < one.expiry_ms <= self.now_ms]
 
     def _siblings_with(self, string: Sibling) -> list[Sibling]:
@@ -265,9 +267,10 @@ class CellEvent:
 
     def _naming_taken(self, siblings: list[Sibling]) -> list[Sibling]:
         """Cells cannot name the puts that were taken. A tombstone beside a value could beat it, so the value does."""
-        if all(one.kind == TOMBSTONE for one in siblings):
+        shown = unbeaten(siblings)
+        if all(one.kind == TOMBSTONE for one in shown):
             return [self._new_sibling(b"", "", TOMBSTONE, 0)]
-        return [replace(one, ended=latest_of((*one.ended, *self.taken))) for one in siblings]
+        return [replace(one, ended=latest_of((*one.ended, *self.taken))) if one in shown else one for one in siblings]
 
     def names_taken(self) -> bool:
         return bool(self.taken) and self._names_puts()
@@ -372,13 +375,16 @@ class CellEvent:
         # Beside a string that lives, an expired one would share its lifetime, and return.
         in_generations = not found.lives or has_names(record.cells) and has_generations(record.cells)  # noqa: RUF021
         siblings = []
-        for one in record.siblings:
+        standing = unbeaten(record.siblings)
+        for one in standing:
             if one.dot in self.removed_strings:
                 continue
             if one.dot in live or one.operation in operations:
                 siblings.append(self._with_lifetime(one))
             elif one.kind == TOMBSTONE or (in_generations and keeps_from <= one.time < self.since):
                 siblings.append(one)
+        if len(standing) < len(record.siblings) and len(siblings) == len(standing):  # Alone, the beaten would show.
+            return sorted(siblings + [one for one in record.siblings if is_beaten(one)], key=lambda one: one.dot)
         return siblings
 
     def _with_lifetime(self, string: Sibling) -> Sibling:

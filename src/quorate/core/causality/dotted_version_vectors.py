@@ -29,6 +29,7 @@ from typing import Final
 from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
+from quorate.core.causality.beaten import BEATEN, BEATEN_LEVEL, any_beaten, as_beaten, is_beaten, unbeaten, unmarked
 from quorate.core.causality.cells import before_each, sync_cells, unseen_cells
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS, TIME_MAX
 from quorate.core.causality.origins import (
@@ -153,6 +154,8 @@ def _one_of(sibling: Sibling, twin: Sibling) -> Sibling:
     least choose alike, or repair would never come to an end."""
     if sibling == twin:
         return sibling
+    if is_beaten(sibling) != is_beaten(twin):
+        return _one_of(as_beaten(sibling), as_beaten(twin))
     return max(sibling, twin, key=_content)
 
 
@@ -238,7 +241,9 @@ def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
 
     With the time of a retry, all those ids stay, and the latest time comes last (`retries`).
     """
-    once = tuple(dict.fromkeys(ended))
+    entries = dict.fromkeys(ended)
+    entries.pop(BEATEN, None)
+    once = tuple(entries)
     latest_retry = 0
     for one in once:
         if is_time(one) and one > latest_retry:
@@ -418,7 +423,7 @@ def context_of(record: Record | None, key_hash: int = 0) -> Context:
         return EMPTY_CONTEXT
     siblings, cells = record.siblings, record.cells
     if len(siblings) == 1 and not cells:
-        return Context(record.clock, siblings[0].time, key_hash, siblings[0].ended)
+        return Context(record.clock, siblings[0].time, key_hash, unmarked(siblings[0]).ended)
     time = latest_time(cells)
     for sibling in siblings:
         time = max(time, sibling.time)
@@ -432,7 +437,7 @@ def client_context(record: Record, key_hash: int) -> Context:
         return with_shown(context_of(record, key_hash), siblings)
     only = siblings[0]
     shown, operation = None if len(clock) == 1 else (only.actor,), only.operation
-    return Context(clock, only.time, key_hash, only.ended, (), shown, (operation,) if operation else ())
+    return Context(clock, only.time, key_hash, unmarked(only).ended, (), shown, (operation,) if operation else ())
 
 
 def with_shown(context: Context, siblings: list[Sibling]) -> Context:
@@ -613,7 +618,18 @@ def representatives(siblings: list[Sibling]) -> list[Sibling]:
 
     Writes that were retried side by side may have put an end to each other. So the later are asked before the earlier,
     and one that has been ended by then ends nothing. Somebody is always left.
+
+    For a sibling that is `beaten`, readers go by the winner.
     """
+    standing = unbeaten(siblings)
+    found = _representatives(standing)
+    if len(standing) == len(siblings):
+        return found
+    shown = found[standing.index(winner(standing))]
+    return [shown if is_beaten(one) else found[standing.index(one)] for one in siblings]
+
+
+def _representatives(siblings: list[Sibling]) -> list[Sibling]:
     chosen: dict[int, Sibling] = {}
     for sibling in siblings:
         rival = chosen.get(sibling.operation)
@@ -650,27 +666,69 @@ def winner(siblings: list[Sibling]) -> Sibling:
     return siblings[0] if len(siblings) == 1 else max(siblings, key=_time_and_dot)
 
 
-def resolve_last_write_wins(record: Record) -> Record:
+def resolve_last_write_wins(record: Record, level: int = 0) -> Record:
     """`record` with only its winner; the clock stays, so the others count as overwritten everywhere.
 
     Causality comes first: `sync` has removed what was overwritten, and time decides only between concurrent siblings.
-    Returns the same object if there is nothing to remove.
+    Returns the same object if there is nothing to change.
 
-    The winner may be a late attempt at a retried write that another sibling has replaced. Then that sibling stays too,
-    and readers go by it (`representatives`). If the attempt were dropped instead, three writes could remove each other.
+    Losers whose ids are still needed stay as `beaten`. Whoever stores or sends the result passes the feature `level`.
+    A record with a beaten sibling shows by itself that the level is reached.
     """
     siblings = record.siblings
     if len(siblings) < 2:
         return record
+    rivals = [unmarked(one) for one in siblings]
+    kept = _winners(rivals)
+    if level >= BEATEN_LEVEL or any_beaten(siblings):
+        kept += _needed_losers(rivals, kept)
+    kept.sort(key=_dot)
+    return record if kept == siblings else Record(record.clock, kept, record.cells)
+
+
+def _winners(siblings: list[Sibling]) -> list[Sibling]:
+    """The latest sibling, which comes first.
+
+    It may be a late attempt at a retried write that another sibling has replaced. Then that sibling stays too, and
+    readers go by it (`representatives`). If the attempt were dropped instead, three writes could remove each other.
+    """
     latest = winner(siblings)
     shown = representatives(siblings)[siblings.index(latest)] if latest.operation else latest
     if shown.operation != latest.operation:
         # Of its own attempts, other replicas have kept the latest.
         attempts = [one for one in siblings if one is shown or 0 < one.operation == shown.operation]
         if ending := [one for one in attempts if latest.operation in _ends_among(one, [latest])]:
-            kept = sorted([latest, winner(ending)], key=_dot)
-            return record if len(siblings) == 2 else Record(record.clock, kept, record.cells)
-    return Record(record.clock, [latest], record.cells)
+            return [latest, winner(ending)]
+    return [latest]
+
+
+def _needed_losers(siblings: list[Sibling], winners: list[Sibling]) -> list[Sibling]:
+    """The other `siblings` that list a retry, or have an id, which no later sibling knows. They are marked as beaten.
+
+    An id alone counts only while skewed clocks may have decided. After that, the winner was truly written later.
+    """
+    listed = {entry for one in winners for entry in one.ended}
+    operations = {0, *[one.operation for one in winners]}
+    skewed_from = winners[0].time - (CLOCK_SKEW_MAX_MS << LOGICAL_BITS)
+    needed = []
+    for one in sorted(siblings, key=_time_and_dot, reverse=True):
+        if one in winners:
+            continue
+        unknown = [entry for entry in one.ended if entry not in listed]
+        if one.time >= skewed_from and one.operation not in operations and one.operation not in listed:
+            unknown.append(one.operation)
+        if not all(map(is_derived, unknown)):
+            needed.append(as_beaten(one))
+            listed.update(one.ended)
+            operations.add(one.operation)
+    return needed
+
+
+def has_lost(record: Record, operation: int) -> bool:
+    """True if `record` holds the write `operation` only as `beaten`, and nobody has replaced it."""
+    if not any_beaten(record.siblings) or has_operation(record, operation) is None:
+        return False
+    return not has_ended(record, operation) and all(one.operation != operation for one in unbeaten(record.siblings))
 
 
 def has_operation(record: Record, operation: int) -> Sibling | None:

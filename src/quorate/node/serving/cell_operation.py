@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.core.buckets import majority
 from quorate.core.causality.actor import ACTOR_MAX, remembers
+from quorate.core.causality.beaten import unbeaten
 from quorate.core.causality.conditional_writes import is_conditional
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
 from quorate.core.causality.missed_writes import FirstEvent, Reply, last_writer, need_no_read, replies_of
@@ -373,7 +374,7 @@ class CellOperation:
                 marker = 0
             record = other if record is None else self._coordinator.storage.pages.synced(self._key, record, other)
             if self._coordinator.view.bucket_of(self._key).last_write_wins:
-                record = resolve_last_write_wins(record)
+                record = resolve_last_write_wins(record, self._coordinator.view.level)
         return record, marker, digest
 
     def _send(
@@ -402,7 +403,7 @@ class CellOperation:
             key,
             body,
             NO_PREVIOUS if self._held else replaced,
-            PutResult(written_context(record, key_hash(key)), len(record.siblings)),
+            PutResult(written_context(record, key_hash(key)), len(unbeaten(record.siblings))),
             max(self._w(), needed) if placement.sides else self._w(),
             self._left_ms(),
             strict,

@@ -455,7 +455,7 @@ class GetOperation(GetTally):
             self._settle()  # The proposer finds out whether the transaction is committed.
             return DONE
         if record is not None and self.bucket.shows_one and len(record.siblings) > 1:
-            record = resolve_last_write_wins(record)
+            record = resolve_last_write_wins(record, self.coordinator.view.level)
         now_ms = self.coordinator.ports.clock.wall_ms()
         result = result_of(record, self.key, now_ms, self.bucket.serialised)
         result = without_unread(self.coordinator, self.key, record, result, now_ms)
@@ -535,7 +535,7 @@ class GetOperation(GetTally):
                 record = found if record is None else self._synced(record, found, digest)
         assert record is not None, "two digests differ, so one of them is of a record"
         if self.bucket.last_write_wins:
-            record = resolve_last_write_wins(record)
+            record = resolve_last_write_wins(record, self.coordinator.view.level)
         self.merged = encode_record(record)
         self.digest = digest_of(self.key, self.merged)
         return record

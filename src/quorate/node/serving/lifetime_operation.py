@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from quorate.core.causality.beaten import unbeaten
 from quorate.core.causality.dotted_version_vectors import change_lifetime, context_of
 from quorate.core.causality.origins import STAMPS_LEVEL
 from quorate.core.cells import EXPIRY, has_names
@@ -152,7 +153,7 @@ class LifetimeOperation:
         if changed is record:
             self._reply(self._result)
             return
-        put_result = PutResult(context_of(changed), len(changed.siblings))
+        put_result = PutResult(context_of(changed), len(unbeaten(changed.siblings)))
         self._write(bucket, placement, get.key, encode_record(changed), put_result)
 
     def _change_cells(self) -> None:

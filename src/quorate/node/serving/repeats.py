@@ -14,7 +14,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from quorate.core.causality.dotted_version_vectors import has_ended, without_unseen_rounds
+from quorate.core.causality.beaten import unbeaten
+from quorate.core.causality.dotted_version_vectors import has_ended, has_lost, without_unseen_rounds
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.retries import KEY_IS_FULL, has_long_list, is_full, is_long
 from quorate.core.causality.unread import context_after_put
@@ -75,10 +76,12 @@ def judge(
         seen = {} if request.context is None else without_unseen_rounds(record, request.context).clock
         since = 0 if request.context is None else request.context.since
         result = PutResult(
-            context_after_put(unread(record, seen), seen, None, key_hash(key), since), len(record.siblings)
+            context_after_put(unread(record, seen), seen, None, key_hash(key), since), len(unbeaten(record.siblings))
         )
         return result, encode_record(record), found[1], NO_PREVIOUS, False
     if record is not None and _stands_beside_cells(record, request):
+        return Failure("unknown", FORGOTTEN)
+    if record is not None and has_lost(record, request.operation) and not _may_win_again(request):
         return Failure("unknown", FORGOTTEN)
     if recent.cannot_compare(key, record, (), request):
         return Failure("unknown", FORGOTTEN)
@@ -116,6 +119,11 @@ def _stands_beside_cells(record: Record, request: PutRequest) -> bool:
     if request.context is not None or not has_names(record.cells) or has_ended(record, request.operation):
         return False
     return done_before(record, request) is not None
+
+
+def _may_win_again(request: PutRequest) -> bool:
+    """For a repeat of a write that has lost by its time. Within the call, the winner is older or concurrent."""
+    return request.repeated and is_within_call(request)
 
 
 def is_within_call(request: PutRequest) -> bool:

@@ -304,7 +304,7 @@ class Replica:
         merged = self._storage.pages.synced(key, held, record)
         last_write_wins = bool(flags & FLAG_LAST_WRITE_WINS)
         if last_write_wins:
-            merged = resolve_last_write_wins(merged)
+            merged = resolve_last_write_wins(merged, self._view.level)
         merged = record if merged == record else merged
         found = told(flags, record, merged, encode_record(held), last_write_wins, held)
         return None if found is None else contest_if_paged(key, merged, flags, found)

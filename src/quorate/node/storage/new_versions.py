@@ -16,6 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.core.causality.actor import member_of, remembers, unobstructed, vouches
+from quorate.core.causality.beaten import is_beaten, unbeaten
 from quorate.core.causality.cell_events import writes_level_2
 from quorate.core.causality.cells import before_each, unseen_cells
 from quorate.core.causality.conditional_writes import can_follow
@@ -152,7 +153,7 @@ def _has_lost(here: Record, new: Record, told: Context, last_write_wins: bool) -
 
     It has then lost by its time to a value that it now removes, or to a late attempt that such a value has ended.
     """
-    if not new.siblings:
+    if all(map(is_beaten, new.siblings)):
         return last_write_wins and bool(here.siblings) and told.time < context_of(here).time
     operations = [one.operation for one in new.siblings if one.operation]
     return any(one in told.ended or name_of_operation(one) in told.ended for one in operations)
@@ -438,15 +439,15 @@ class NewVersions:
             if has_lost or context_of(here).time <= told.time or not (new.siblings or new.cells):
                 if not is_taken:
                     return Redo(own, seen, before_each(kept, seen.clock) if kept or has_lost else None)
-                if len(here.siblings) > 1 or has_names(here.cells) or not descends(here.clock, told.clock):
+                if len(unbeaten(here.siblings)) > 1 or has_names(here.cells) or not descends(here.clock, told.clock):
                     raise CallerError(_TAKEN)
                 new = here  # The taker has replaced all that this put had to.
         if last_write_wins:
-            new = resolve_last_write_wins(new)
+            new = resolve_last_write_wins(new, self._view.level)
         operations = operations_of([one for one in new.siblings if one.operation == own.operation])
         clock, marks = before_each(kept, seen.clock), resets_in(new.cells)
         seen = Context(clock, seen.time, seen.key_hash, seen.ended, marks, (own.actor,), operations)
-        return PutResult(seen, len(new.siblings)), encode_record(new), marker, NO_PREVIOUS, False
+        return PutResult(seen, len(unbeaten(new.siblings))), encode_record(new), marker, NO_PREVIOUS, False
 
     def redo(self, key: bytes, found: Previous, redo: Redo) -> Coordinated:
         own, name = redo.own, key_hash(key)

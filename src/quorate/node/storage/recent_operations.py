@@ -53,16 +53,16 @@ class RecentOperations:
         "_gaps",
         "_grace_ms",
         "_ids",
-        "_level",
         "_older_gaps",
         "_older_ids",
         "_skew_ms",
+        "level",
     )
 
     def __init__(
         self, clock: Clock, store_is_empty: bool, skew_ms: int, grace_ms: int, level: Callable[[], int]
     ) -> None:
-        self._level = level
+        self.level = level
         self._clock = clock
         self._skew_ms = skew_ms
         self._grace_ms = grace_ms
@@ -101,7 +101,7 @@ class RecentOperations:
     def note_lifetime(self, key: bytes, value: Sibling) -> None:
         """This node stores `value`."""
         changes = value.kind // LIFETIME_CHANGED
-        if changes > 1 and self._level() < STAMPS_LEVEL:  # A put counts up to 1.
+        if changes > 1 and self.level() < STAMPS_LEVEL:  # A put counts up to 1.
             name = _name_of(origin_of(value))
             self._remember(key, name, max(changes, self._value_digest(key, name)))
 

@@ -277,7 +277,7 @@ class RecordStore:
             return
         merged = self.pages.synced(key, mine, theirs) if mine.cells or theirs.cells else sync(mine, theirs)
         if last_write_wins:
-            merged = resolve_last_write_wins(merged)
+            merged = resolve_last_write_wins(merged, self.recent.level())
         if contested is not None:
             found = told(flags, theirs, merged, mine_body, last_write_wins, mine)
             if found is not None:

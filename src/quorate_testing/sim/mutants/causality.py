@@ -127,7 +127,7 @@ def the_earlier_lifetime_counts(patches: Patches) -> None:
 
 @mutant("In lww buckets, the earliest write wins.", ("D",))
 def the_earliest_write_wins(patches: Patches) -> None:
-    def resolve(record: Record) -> Record:
+    def resolve(record: Record, level: int) -> Record:
         return Record(record.clock, [min(record.siblings, key=lambda sibling: sibling.time)])
 
     patches.replace(records, "resolve_last_write_wins", resolve)
