@@ -18,6 +18,7 @@ from quorate.core.causality.actor import (
     unobstructed,
     vouches,
 )
+from quorate.core.causality.beaten import BEATEN_LEVEL, unbeaten
 from quorate.core.causality.dotted_version_vectors import (
     change_lifetime,
     context_of,
@@ -220,7 +221,7 @@ class PureReplicas:
     def standing(self, store: PureStore) -> set[Event]:
         """The events that the store's record holds as siblings (by the operation id that each of them carries)."""
         record = store.disk.record
-        return set() if record is None else {sibling.operation - 1 for sibling in record.siblings}
+        return set() if record is None else {sibling.operation - 1 for sibling in unbeaten(record.siblings)}
 
     def expected(self, store: PureStore) -> set[Event]:
         """The events that should stand there, by the judge."""
@@ -243,10 +244,10 @@ class PureReplicas:
         else:
             assert held == expected
         assert context_of(record).time == max(self.times[event] for event in store.disk.known)
-        for sibling in record.siblings:
+        for sibling in unbeaten(record.siblings):
             changes = [change for change in store.disk.lifetimes if change[0] == sibling.operation - 1]
             _, count, expiry_ms = max(changes, key=_rank, default=(0, 0, 0))
             assert (sibling.kind // LIFETIME_CHANGED, sibling.expiry_ms) == (count, expiry_ms), "the last change counts"
 
     def _settle(self, record: Record) -> Record:
-        return resolve_last_write_wins(record) if self.last_write_wins else record
+        return resolve_last_write_wins(record, BEATEN_LEVEL) if self.last_write_wins else record
