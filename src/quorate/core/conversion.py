@@ -24,7 +24,7 @@ may remove the others. If a late attempt would beat the latest value, that value
 during the plan is therefore always a new event, which no replica can have dropped for that time.
 
 Cells can have expired with a concurrent string, whose lifetime would go if it lost to a later sibling. So such a string
-beats a tombstone. If it loses to another string, the walk removes those cells.
+beats a tombstone. If it loses to another string, the walk or the restore removes those cells.
 
 An empty bucket can also change without a plan. The ring first lists it as `switching`, which gives its writes the
 rules of READ_OLD. If it is still empty when every member uses that ring, there is nothing to walk, and it switches.
@@ -46,6 +46,7 @@ from quorate.core.causality.hybrid_logical_clock import TIME_MAX
 from quorate.core.cells import COUNTER, has_names, shown_type
 from quorate.core.generations import generation_of
 from quorate.core.limits import ENDED_MAX
+from quorate.core.pages.layout import hidden_before, is_paged
 from quorate.core.record import TOMBSTONE, Record, Sibling
 
 
@@ -87,7 +88,8 @@ def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
 def without_revived_cells(record: Record, now_ms: int) -> Record:
     """A settled `record` without the expired cells that would live beside its winner alone.
 
-    It must be the merge of all replicas, because another may know a longer lifetime.
+    It must be the merge of all replicas, because another may know a longer lifetime. A tree of members goes only
+    if all of them have expired; see `revived_members_before`.
     """
     if len(record.siblings) < 2 or not has_names(record.cells):
         return record
@@ -95,6 +97,19 @@ def without_revived_cells(record: Record, now_ms: int) -> Record:
     revived = set(generation_of(record, now_ms).expired) - still_expired
     cells = tuple([cell for cell in record.cells if cell not in revived])
     return Record(record.clock, record.siblings, cells) if revived else record
+
+
+def revived_members_before(record: Record, now_ms: int) -> int:
+    """The HLC time before which the members of a settled, paged `record` must go; 0: none would return."""
+    if len(record.siblings) < 2 or not is_paged(record):
+        return 0
+    since = hidden_before(record, now_ms)
+    return since if since > hidden_before(resolve_last_write_wins(record), now_ms) else 0
+
+
+def revives_cells(record: Record, now_ms: int) -> bool:
+    """True if expired cells of a settled `record` would live beside its winner alone."""
+    return without_revived_cells(record, now_ms) is not record or revived_members_before(record, now_ms) > 0
 
 
 def _without_tombstones(record: Record) -> Record:

@@ -22,7 +22,10 @@ from functools import reduce
 from quorate.core.causality.actor import member_of
 from quorate.core.causality.dotted_version_vectors import sync
 from quorate.core.causality.version_vectors import descends
+from quorate.core.cells import value_cells
+from quorate.core.generations import generation_of
 from quorate.core.record import LIFETIME_CHANGED, Record, VersionVector
+from quorate.core.record_types import Paged
 from quorate.core.registers import CLOCK_ENTRIES_MAX, latest, pending_of
 
 
@@ -51,6 +54,16 @@ def may_merge(record: Record, source: Source, copies: Sequence[Record], serialis
     if serialised or source is not Source.WRITABLE:
         return descends(record.clock, held.clock)
     return not (_may_have_forgotten(held.clock, record.clock) or _may_have_forgotten(record.clock, held.clock))
+
+
+def holds_expired_of(record: Record, copies: Sequence[Record], now_ms: int) -> bool:
+    """True if `copies` have cells from a time that has expired in `record`.
+
+    The cluster may know a longer lifetime. If the record came without its cells of that time, it would remove them.
+    """
+    since = generation_of(record, now_ms).since
+    cells = [cell for copy in copies for cell in value_cells(copy.cells)]
+    return any((cell.value.oldest if isinstance(cell.value, Paged) else cell.time) < since for cell in cells)
 
 
 def _strings_synced(left: Record, right: Record) -> Record:

@@ -28,7 +28,7 @@ from quorate.core.bucket_generations import NOT_STAGED
 from quorate.core.buckets import is_read_only
 from quorate.core.causality.actor import BIRTH_RANDOM_BITS, first_epoch
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
-from quorate.core.conversion import settled
+from quorate.core.conversion import revives_cells, settled
 from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.generations import lives
 from quorate.core.keyspace import bucket_name, canonical_name, prefix_end, slot_of_name, storage_key
@@ -39,7 +39,7 @@ from quorate.core.limits import (
     REQUEST_TIMEOUT_MAX_MS,
     RESTORE_BATCHES_MAX,
 )
-from quorate.core.merged_backups import Source, may_merge
+from quorate.core.merged_backups import Source, holds_expired_of, may_merge
 from quorate.core.messages import Read, Status, Write
 from quorate.core.pages.layout import is_paged, paged_bytes
 from quorate.core.pages.page_set import is_page
@@ -58,6 +58,7 @@ from quorate.node.peers.steps import Wait, admission, answers, pause, run, toget
 from quorate.node.ports import Ports
 from quorate.node.serving.coordinator import Coordinator
 from quorate.node.storage.bucket_ranges import first_bucket
+from quorate.node.storage.revived_cells import without_revived
 from quorate.node.storage.storage import Storage
 from quorate.node.view import BucketView, ClusterView, Placement
 
@@ -199,9 +200,26 @@ class Restoring:
             return Failure("unavailable", f"a large collection cannot be stored: {error}; restore again")
         except msgspec.DecodeError as error:
             return Failure("caller", f"a record of the backup cannot be read: {error}")
-        sent = writes if source is None else await self._mergeable(writes, source)
+        sent = writes if source is None else await self._mergeable(writes, source, now_ms)
         if sent is None:
             return Failure("unavailable", "the present keys cannot be read; see `quorate status`, and restore again")
+        if not await self._drop_revived(sent, now_ms):
+            return Failure("unavailable", "the expired members of a large collection cannot be left out; restore again")
+        return await self._send(writes, sent)
+
+    async def _drop_revived(self, writes: list[_Restored], now_ms: int) -> bool:
+        """Leave out the expired cells that would live in their new bucket. False: that has failed."""
+        for write in writes:
+            if write.reviving is not None:
+                record = await without_revived(self._storage.pages, write.key, write.reviving, now_ms)
+                if record is None:
+                    return False
+                write.become(record)
+        return True
+
+    async def _send(self, writes: list[_Restored], sent: list[_Restored]) -> Admin | Failure:
+        """Store those of `writes` that are to be `sent`, and count all."""
+        table = self._view.bucket_generations
         if self._sends_blocks() and len(sent) <= BLOCK_RECORDS_MAX and not any(write.is_paged for write in sent):
             stored = await self._stored_in_blocks(sent)
         else:
@@ -213,7 +231,7 @@ class Restoring:
         problem = f"{stored.count(False)} of {len(stored)} records did not reach enough replicas"
         return Failure("unavailable", f"{problem}; see `quorate status`, and restore again")
 
-    async def _mergeable(self, writes: list[_Restored], source: Source) -> list[_Restored] | None:
+    async def _mergeable(self, writes: list[_Restored], source: Source, now_ms: int) -> list[_Restored] | None:
         """Those of `writes` that may be merged. None if too few replicas answer, or the ring has changed."""
         version = self._view.version
         found: list[_Restored] = []
@@ -227,6 +245,8 @@ class Restoring:
                     return None
                 if may_merge(write.record, source, copies, write.bucket.serialised):
                     found.append(write)
+                if write.reviving is not None and holds_expired_of(write.reviving, copies, now_ms):
+                    write.reviving = None
         return found
 
     def _asked_for_copies(self, write: _Restored, version: int) -> Wait[Any]:
@@ -373,7 +393,7 @@ def _timeout_ms(size_bytes: int) -> int:
 class _Restored:
     """One record, and where it belongs in this cluster."""
 
-    __slots__ = ("body", "bucket", "is_missed", "is_new", "is_paged", "key", "name", "placement", "record")
+    __slots__ = ("body", "bucket", "is_missed", "is_new", "is_paged", "key", "name", "placement", "record", "reviving")
 
     def __init__(self, view: ClusterView, restored: RestoredRecord, now_ms: int) -> None:
         """Raises `msgspec.DecodeError` if it is no record."""
@@ -383,10 +403,13 @@ class _Restored:
         if body[0] != _PLAIN_RECORD and (decode_register(body).ballot != NO_BALLOT or trace):
             body = encode_record(record)  # Ballots count in the cluster that gave them.
         self.bucket: BucketView = view.bucket(name)
-        if self.bucket.last_write_wins and len(record.siblings) > 1:
-            body = encode_record(resolve_last_write_wins(settled(record, "siblings", now_ms)))
-        elif (self.bucket.serialised or self.bucket.converting) and len(record.siblings) > 1:
-            body = encode_record(settled(record, "siblings", now_ms))
+        self.reviving: Record | None = None
+        """The settled record, if expired cells would return without the siblings that lose."""
+        bucket = self.bucket
+        if len(record.siblings) > 1 and (bucket.last_write_wins or bucket.serialised or bucket.converting):
+            kept = settled(record, "siblings", now_ms)
+            self.reviving = kept if revives_cells(kept, now_ms) else None
+            body = encode_record(self._resolved(kept))
         elif trace and self.bucket.serialised and view.level >= 3:
             body = encode_register(record, NO_BALLOT, trace=trace)
         partition = view.ring.partition_of_slot(slot_of_name(canonical_name(name, key)))
@@ -400,6 +423,15 @@ class _Restored:
         """A replica has not stored its block."""
         self.is_new = False
         """No replica held the key before, so nothing can hide the record."""
+
+    def _resolved(self, record: Record) -> Record:
+        return resolve_last_write_wins(record) if self.bucket.last_write_wins else record
+
+    def become(self, record: Record) -> None:
+        """Restore this settled record instead."""
+        self.record = self._resolved(record)
+        self.body = encode_record(self.record)
+        self.is_paged = is_paged(self.record)
 
     def is_on_enough(self, members: Sequence[int]) -> bool:
         """True if W replicas of each side have it, or all of them in a region with fewer nodes."""

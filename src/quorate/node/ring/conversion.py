@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from quorate.core.buckets import DEFAULTS
-from quorate.core.conversion import settled, without_revived_cells
+from quorate.core.conversion import revives_cells, settled
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.hints import split_hint_key, unpack_hint
@@ -28,8 +28,9 @@ from quorate.core.limits import (
 )
 from quorate.core.membership.gossip import RingRank
 from quorate.core.messages import HoldsAsk, Read, Status, Write
+from quorate.core.pages.layout import may_be_paged
 from quorate.core.ports import Space
-from quorate.core.record import decode_record, encode_record
+from quorate.core.record import Record, decode_record, encode_record
 from quorate.core.record_types import Pending
 from quorate.core.registers import pending_in
 from quorate.node.fence import Fence
@@ -40,6 +41,7 @@ from quorate.node.peers.steps import Wait, admission, answer, answers, pause, ru
 from quorate.node.ports import Ports
 from quorate.node.ring.keeper import RingKeeper
 from quorate.node.ring.plan_filling import PlanFilling
+from quorate.node.storage.revived_cells import without_revived
 from quorate.node.storage.storage import Storage
 from quorate.node.view import ClusterView
 
@@ -56,6 +58,7 @@ class _Copy(NamedTuple):
     key: bytes
     digest: int
     body: bytes
+    is_hint: bool = False
 
 
 class _PlanEnded(Exception):
@@ -164,7 +167,7 @@ class Conversion:
             decode_record(body)
         except (DamagedRecord, msgspec.DecodeError):
             return None  # Handoff reports and removes it.
-        return _Copy(key, 0, body) if self._is_converted(key) else None
+        return _Copy(key, 0, body, is_hint=True) if self._is_converted(key) else None
 
     def _chunk(self, bucket: bytes, start: bytes) -> tuple[list[_Copy], bytes | None]:
         """The next records from `start`, and where to go on; None at the end. Raises `StorageError`."""
@@ -218,19 +221,37 @@ class Conversion:
         return list(found.values())
 
     def _must_change(self, copy: _Copy) -> bool:
-        return pending_in(copy.body) is not None or self._settled(copy.key, copy.body) != copy.body
+        return pending_in(copy.body) is not None or not self._is_settled(copy.key, copy.body)
 
     def _held_by(self, member: int, copies: list[_Copy]) -> Wait[Any]:
         entries, version = [(copy.key, copy.digest) for copy in copies], self._view.version
         return answer(self._peers, member, lambda id: HoldsAsk(id, TIMEOUT_MS, version, entries), TIMEOUT_MS)
 
-    def _settled(self, key: bytes, body: bytes) -> bytes:
-        """What `body` has to become. Only a register keeps its ballot."""
+    def _settled(self, key: bytes, body: bytes, now_ms: int) -> Record | None:
+        """The record that `body` has to become. None: it is a register, which stays as it is and keeps its ballot."""
         bucket, record = self._view.bucket_of(key), decode_record(body)
         if bucket.serialised and len(record.siblings) < 2:
-            return body
+            return None
+        return settled(record, bucket.properties.conflicts, now_ms)
+
+    def _is_settled(self, key: bytes, body: bytes) -> bool:
         now_ms = self._ports.clock.wall_ms()
-        return encode_record(without_revived_cells(settled(record, bucket.properties.conflicts, now_ms), now_ms))
+        record = self._settled(key, body, now_ms)
+        return record is None or (encode_record(record) == body and not revives_cells(record, now_ms))
+
+    async def _write_settled(self, key: bytes, body: bytes, version: int, rank: RingRank) -> bool:
+        """True if all replicas have merged what `body` has to become."""
+        now_ms, pages = self._ports.clock.wall_ms(), self._storage.pages
+        record = self._settled(key, body, now_ms)
+        if record is None:
+            return await self._write(key, body, version)
+        trimmed = await without_revived(pages, key, record, now_ms)
+        if trimmed is None or self._rank != rank:
+            return False
+        body = encode_record(trimmed)
+        if trimmed is not record and not await pages.fetched(0, key, body):  # A long merge runs in steps.
+            return False
+        return self._rank == rank and await self._write(key, body, version)
 
     async def _spread_all(self, copies: list[_Copy], rank: RingRank) -> None:
         while copies:
@@ -247,20 +268,30 @@ class Conversion:
 
         The result is read after the merge, so of two members that spread one key, at least one sees both copies.
         """
-        key, version = copy.key, self._view.version
+        key, version, copy = copy.key, self._view.version, self._refreshed(copy)
         if self._view.bucket_of(key).serialised:
             finished = await self._without_transactions(copy, version)
-            return finished is not None and await self._write(key, self._settled(key, finished), version)
+            return finished is not None and await self._write_settled(key, finished, version, rank)
         if not await self._write(key, encode_record(decode_record(copy.body)), version) or self._rank != rank:
             return False
         merged = await self._read(key, version)
         if merged is None or self._rank != rank:
             return False
-        if self._settled(key, merged) == merged:
+        if self._is_settled(key, merged):
             return True
         # A sibling that looks expired here may have a longer lifetime on another replica.
         whole = await self._with_other_copies(key, merged, version)
-        return whole is not None and self._rank == rank and await self._write(key, self._settled(key, whole), version)
+        return whole is not None and self._rank == rank and await self._write_settled(key, whole, version, rank)
+
+    def _refreshed(self, copy: _Copy) -> _Copy:
+        """The present form of a paged record: the pages of an earlier one may be gone. A hint keeps its pages."""
+        if copy.is_hint or not may_be_paged(copy.body):
+            return copy
+        try:
+            stored = self._storage.records.read(copy.key, remember=False)
+        except StorageError:
+            return copy
+        return copy if stored is None else _Copy(copy.key, stored[0], stored[2])
 
     async def _with_other_copies(self, key: bytes, body: bytes, version: int) -> bytes | None:
         """`body` merged with the records of all other replicas; None if one cannot be read now."""
