@@ -114,6 +114,8 @@ NOT_CONTINUED: Final = (
     "this collection has expired, or clients have removed or replaced it, since its first part was written. The key "
     "may hold only some of its members; import the whole collection again to replace it"
 )
+NO_MARKS: Final = "the bucket or the feature level has changed since the key was read"
+"""The refusal of a `REMOVE_SEEN` where marks cannot be stored. The sender knows it by this text, in all releases."""
 NEW_STRINGS_LEVEL: Final = 6
 """The feature level that `new_string` needs."""
 UNCHANGED_LEVEL: Final = 6

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from quorate.core import steps
 from quorate.core.buckets import majority
 from quorate.core.causality.version_vectors import descends
-from quorate.core.changes import REMOVE, writes_stream
+from quorate.core.changes import NO_MARKS, REMOVE, writes_stream
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.keyspace import ALL_BUCKETS
 from quorate.core.limits import REQUEST_TIMEOUT_MAX_MS
@@ -41,6 +41,7 @@ from quorate.core.store import (
 )
 from quorate.core.users import EVERYTHING, Account
 from quorate.data.database import Database
+from quorate.data.failures import HAS_REGISTERS
 from quorate.data.failures import Failed as Failed  # noqa: PLC0414
 from quorate.data.keys import Key, require_streams
 from quorate.data.rights import Need, require
@@ -213,6 +214,8 @@ class Session:
             answer = await steps.Wait(partial(send, request))
         if type(answer) is Failure:
             answer = await self._when_selected(send, request, answer)
+            if type(answer) is Failure and answer.kind == "caller" and answer.message == NO_MARKS:
+                answer = HAS_REGISTERS  # The command chose this write, not its client.
         self.hold(-size)
         result = _checked(answer)
         self.has_written = self.has_written or _may_have_changed(request, result)

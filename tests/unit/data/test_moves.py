@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorate.api.resp.server import RespServer
-from quorate.core.changes import RELEASE, REMOVE_SEEN
+from quorate.core.changes import RELEASE, REMOVE, REMOVE_SEEN
 from quorate.core.store import PutRequest
 from quorate.node.serving import claims
 from tests.unit.node.serving.test_resets_and_lifetimes import Cluster
@@ -119,3 +119,19 @@ def test_a_value_moves_between_kinds_of_buckets() -> None:
     cluster = Cluster("conflicts=none")
     assert cluster.call(1, "SADD b:k m; SMOVE b:k other:k m; RENAME other:k b:new") == b"OK"
     assert [cluster.call(1, "EXISTS b:k other:k"), cluster.call(1, "SMEMBERS b:new")] == [0, [b"m"]]
+
+
+@pytest.mark.parametrize("store", ["SINTERSTORE b:k b:k b:other", "SDIFFSTORE b:k b:k b:other"])
+def test_a_store_that_a_change_of_conflicts_overtakes_can_be_repeated(cluster: Cluster, store: str) -> None:
+    cluster.call(1, "SADD b:k a b; SADD b:other b")
+    refusal = interrupted(cluster, store, REMOVE, "KV.BUCKET b conflicts=none")
+    assert str(refusal).startswith("UNAVAILABLE")
+    assert [cluster.call(1, line) for line in ("SCARD b:k", store)] == [2, 1]
+
+
+def test_a_move_that_a_change_of_conflicts_overtakes_has_an_unknown_outcome(cluster: Cluster) -> None:
+    cluster.call(1, "SADD b:k a")
+    assert str(interrupted(cluster, "SMOVE b:k b:new a", REMOVE_SEEN, "KV.BUCKET b conflicts=none")).startswith(
+        "UNKNOWN"
+    )
+    assert cluster.call(1, "SMEMBERS b:new") == [b"a"]

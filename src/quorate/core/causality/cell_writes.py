@@ -36,6 +36,7 @@ from quorate.core.changes import (
     IF_SCORE_WITHIN,
     IF_UNCHANGED,
     KEEP_LIFETIME,
+    NO_MARKS,
     NOT_CONTINUED,
     PATCH,
     RAISE,
@@ -584,7 +585,7 @@ class CellWrite:
             self._note_taken(context.ended)
             return 0
         if not event.merges and (gone or marks):
-            raise CallerError("the bucket or the feature level has changed since the key was read")
+            raise CallerError(NO_MARKS)
         event.seen_marks += marks
         event.taken += map(name_of_put, strings)
         for mark in marks:
