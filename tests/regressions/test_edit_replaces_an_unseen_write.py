@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from quorate.api.http.entries import SetEdit, _apply
 from quorate.core.cells import HASH
 from quorate.data import entries
 from quorate.data.database import Database
@@ -90,3 +91,36 @@ def test_a_changed_field_comes_before_a_racing_write_or_is_refused(
         race(cluster, (number, cluster.first, on_key(number, write)))
         found.add((*result, cluster.call(cluster.first, on_key(number, "HGET @ f"))))
     assert found == {(True, saved), (False, refused)}
+
+
+ADDITIONS = {"hash": "HSET @ old 1", "set": "SADD @ old", "sorted-set": "ZADD @ 1 old", "hyperloglog": "PFADD @ old"}
+SIZES = {"hash": "HLEN @", "set": "SCARD @", "sorted-set": "ZCARD @", "hyperloglog": "PFCOUNT @"}
+
+
+def adding(number: int, kind: Any, name: str, exists: bool) -> Callable[[Session], Operation[bool]]:
+    return partial(_apply, key=(b"b", b"{k}%d" % number), edit=SetEdit(kind, name, "1", exists=exists))
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
+@pytest.mark.parametrize("removal", ["DEL @", "PEXPIRE @ 1"])
+@pytest.mark.parametrize(("kind", "more"), [*[(kind, 0) for kind in ADDITIONS], ("set", 300)])
+def test_an_added_member_does_not_bring_back_a_key(conflicts: str, removal: str, kind: str, more: int) -> None:
+    cluster, found = Cluster(f"conflicts={conflicts}"), set()
+    for number in range(24):
+        cluster.call(cluster.first, on_key(number, ADDITIONS[kind] + "".join(f" {one}" for one in range(more))))
+        result = begin(cluster, cluster.second, 10, adding(number, kind, "new", exists=True))
+        race(cluster, (number, cluster.first, on_key(number, removal)))
+        found.add((*result, cluster.call(cluster.first, on_key(number, "EXISTS @"))))
+    assert found == {(True, 0), (False, 0)}
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
+@pytest.mark.parametrize("kind", ADDITIONS)
+def test_one_of_two_editors_creates_a_key(conflicts: str, kind: str) -> None:
+    cluster, found = Cluster(f"conflicts={conflicts}"), set()
+    for number in range(12):
+        one = begin(cluster, cluster.first, 6, adding(number, kind, "a", exists=False))
+        other = begin(cluster, cluster.second, number, adding(number, kind, "b", exists=False))
+        cluster.world.run(300)
+        found.add((*one, *other, cluster.call(cluster.first, on_key(number, SIZES[kind]))))
+    assert found == {(True, False, 1), (False, True, 1)}

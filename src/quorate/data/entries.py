@@ -12,8 +12,11 @@ from quorate.core.cells import COUNTER, HYPERLOGLOG, LIST, SORTED_SET, STREAM, s
 from quorate.core.changes import (
     ASSIGN,
     IF_ABSENT,
+    IF_KEY_PRESENT,
     IF_UNCHANGED,
     KEEP,
+    ONLY_IF_ABSENT,
+    RAISE,
     REMOVE,
     UNCHANGED_LEVEL,
     Change,
@@ -21,7 +24,7 @@ from quorate.core.changes import (
     string_with_type,
 )
 from quorate.core.errors import CallerError
-from quorate.core.hyperloglog import estimate
+from quorate.core.hyperloglog import estimate, registers_of
 from quorate.core.pages.members import Members
 from quorate.core.record import Context
 from quorate.core.record_types import CellValue, VersionVector
@@ -119,8 +122,13 @@ def _coordinator_checks(session: Session, key: Key) -> bool:
 async def _put_if_unchanged(
     session: Session, key: Key, name: bytes, read: VersionVector, changes: tuple[Change, ...]
 ) -> bool:
+    return await _is_met(session.put(PutRequest(*key, changes=(only_if_unchanged(name, read), *changes))))
+
+
+async def _is_met(write: Operation[object]) -> bool:
+    """False if the coordinator refuses the `write` for the condition in its first change."""
     try:
-        await session.put(PutRequest(*key, changes=(only_if_unchanged(name, read), *changes)))
+        await write
     except Failed as error:
         if error.failure.kind != "wrong type":
             raise
@@ -140,6 +148,8 @@ async def if_key(session: Session, key: Key, exists: bool | None, change: Callab
     """Make a change only if the key `exists`, or only if it does not (None: in any case). False: nothing was written.
 
     Adding to a collection that has expired or was deleted would create a key without its lifetime.
+
+    Only a transaction keeps the key as it was read. Without one, `change` must check `exists` again in its write.
     """
 
     async def body(inside: Session) -> bool:
@@ -149,9 +159,18 @@ async def if_key(session: Session, key: Key, exists: bool | None, change: Callab
 
 
 async def set_member(
-    session: Session, key: Key, kind: bytes, name: bytes, value: bytes | None, seen: bytes | None = None
+    session: Session,
+    key: Key,
+    kind: bytes,
+    name: bytes,
+    value: bytes | None,
+    seen: bytes | None = None,
+    exists: bool | None = None,
 ) -> bool:
-    """Of a hash, set or sorted set. A score is text here. False: it has another value than a reader has `seen`."""
+    """Of a hash, set or sorted set. A score is text here. `exists`: as for `if_key`.
+
+    False: the key is not as expected, or the member has another value than a reader has `seen`.
+    """
     stored: CellValue = value
     if kind == SORTED_SET:
         try:
@@ -168,8 +187,22 @@ async def set_member(
         if _coordinator_checks(session, key):
             read = dict(sorted([cell.dot for cell in found]))
             return await _put_if_unchanged(session, key, kind + name, read, (Change(ASSIGN, kind + name, stored),))
-    await cells.assign(session, key, kind, [(name, stored)])
-    return True
+    return await _change_if(session, key, exists, Change(ASSIGN, kind + name, stored))
+
+
+async def add_element(session: Session, key: Key, element: bytes, exists: bool | None) -> bool:
+    """To a HyperLogLog. Otherwise as `set_member`."""
+    return await _change_if(session, key, exists, Change(RAISE, HYPERLOGLOG, registers_of([element])))
+
+
+async def _change_if(session: Session, key: Key, exists: bool | None, change: Change) -> bool:
+    """The key's coordinator checks `exists` in the write. Those of all releases can."""
+    if exists is None or session.workspace is not None:
+        await cells.change(session, key, [change])
+        return True
+    if exists:
+        return (await cells.change(session, key, [replace(change, conditions=IF_KEY_PRESENT)]))[0] is not None
+    return await _is_met(cells.change(session, key, [ONLY_IF_ABSENT, change]))
 
 
 async def change_element(session: Session, key: Key, index: bytes, seen: bytes, value: bytes | None) -> bool:

@@ -31,7 +31,7 @@ from quorate.data.fan_out import for_each
 from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.typed_values import is_typed
-from quorate.data.types import cells, expiry, hyperloglogs, lists
+from quorate.data.types import cells, expiry, lists
 from quorate.data.types.streams import access
 from quorate.data.types.streams import entries as stream_entries
 from quorate.data.types.streams.stored import parse_id
@@ -242,13 +242,11 @@ async def _apply(session: Session, key: Key, edit: _Edit) -> bool:
 async def _set(key: Key, edit: SetEdit, session: Session) -> bool:
     name = _raw(edit.name)
     if edit.type == "hyperloglog":
-        await hyperloglogs.add(session, key, [name])
-        return True
+        return await entries.add_element(session, key, name, edit.exists)
     kind = _KINDS[edit.type]
     seen = None if edit.seen is None else _raw(edit.seen)
-    return await entries.set_member(
-        session, key, kind, name, None if kind == SET else _value(session, edit.value), seen
-    )
+    value = None if kind == SET else _value(session, edit.value)
+    return await entries.set_member(session, key, kind, name, value, seen, edit.exists)
 
 
 async def _append(key: Key, edit: AppendEdit, session: Session) -> bool:
