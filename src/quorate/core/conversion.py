@@ -79,9 +79,7 @@ def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
             dropped.append(one)
     if shows_string and winner(kept + latest) in kept:
         latest[0] = replace(latest[0], time=min(winner(kept).time + 1, TIME_MAX))
-    standing = {0, *[one.operation for one in found.siblings]}
-    inherited = [one for sibling in dropped for one in (*sibling.ends, sibling.operation) if one not in standing]
-    siblings = sorted(kept + [_inheriting(one, inherited) for one in latest], key=attrgetter("dot"))
+    siblings = sorted(kept + [_inheriting(one, dropped, found.siblings) for one in latest], key=attrgetter("dot"))
     return record if siblings == record.siblings else Record(record.clock, siblings, record.cells)
 
 
@@ -120,17 +118,18 @@ def _without_tombstones(record: Record) -> Record:
     if not strings or winner(record.siblings) in strings:
         return record
     latest = winner(strings)
-    inherited = [
-        one for other in record.siblings if other not in strings for one in (*other.ends, other.operation) if one
-    ]
-    siblings = [_inheriting(one, inherited) if one is latest else one for one in strings]
+    dropped = [one for one in record.siblings if one not in strings]
+    siblings = [_inheriting(one, dropped, []) if one is latest else one for one in strings]
     return Record(record.clock, siblings, record.cells)
 
 
-def _inheriting(heir: Sibling, operations: list[int]) -> Sibling:
-    """`heir`, which also ends the `operations` of dropped siblings: another attempt at such a write may still arrive.
+def _inheriting(heir: Sibling, dropped: list[Sibling], live: list[Sibling]) -> Sibling:
+    """`heir`, which also ends the operations of `dropped` siblings: another attempt at such a write may still arrive.
 
-    Its own ids stay in front, so that this form of the sibling wins when it is merged with the earlier one.
+    It ends none of a `live` sibling. Its own ids stay in front, so that this form of the sibling wins when it is merged
+    with the earlier one.
     """
+    standing = {0, *[one.operation for one in live]}
+    operations = [one for sibling in dropped for one in (*sibling.ends, sibling.operation) if one not in standing]
     ended = dict.fromkeys([*heir.ended, *operations])
     return replace(heir, ended=tuple(ended)[: max(ENDED_MAX, len(heir.ended))])
