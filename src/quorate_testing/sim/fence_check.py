@@ -9,7 +9,7 @@ judged by check W, which looks at the disks.) A process that stands still has as
 from __future__ import annotations
 
 from quorate.core.errors import StorageError
-from quorate.core.messages import Message, Status, WriteBatchReply, WriteReply
+from quorate.core.messages import Message, Status, WriteBatch, WriteBatchReply, WriteReply
 from quorate_testing.sim.cluster import Cluster, Machine
 from quorate_testing.sim.history import Violation
 
@@ -23,6 +23,7 @@ class FenceCheck:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self.violations: list[Violation] = []
+        self._batch_sizes: dict[int, int] = {}
         self.fenced = 0
         """How many processes were fenced in time."""
         cluster.on_disk_failed = self._on_failed
@@ -57,8 +58,12 @@ class FenceCheck:
         self._cluster.loop.at(since_us + FENCED_WITHIN_MS * 1000, look)
 
     def _on_sent(self, member: int, message: Message) -> None:
+        if isinstance(message, WriteBatch):
+            self._batch_sizes[message.id] = len(message.writes)
         if not isinstance(message, WriteReply | WriteBatchReply) or message.status != Status.OK:
             return
+        if isinstance(message, WriteBatchReply) and len(message.apart) == self._batch_sizes.get(message.id):
+            return  # Each write gets a reply of its own.
         machine = self._cluster.machines[member]
         if machine.broken:
             self.violations.append(Violation("fence", f"n{member} said {message} after its disk had failed"))

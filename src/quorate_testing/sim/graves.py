@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from quorate.core.causality.beaten import is_beaten, unbeaten
 from quorate.core.causality.dotted_version_vectors import live_siblings, name_of_operation, winner
 from quorate.core.causality.version_vectors import descends, join
 from quorate.core.keyspace import split_storage_key
@@ -120,7 +121,7 @@ class Graves:
             if (since_ms == 0 or since_ms > horizon_ms) and ended.isdisjoint(_names(sibling)):
                 if replaced and covers(replaced, sibling.dot):
                     continue
-                if is_settled:
+                if is_settled or (is_beaten(sibling) and sibling not in unbeaten(_as_read(old))):
                     buried[sibling.dot] = sibling
                     continue
                 early = f"dead since {since_ms}, the horizon is {horizon_ms}" if since_ms else "which lives"

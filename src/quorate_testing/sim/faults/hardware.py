@@ -92,6 +92,8 @@ class HardwareFaults:
         return [key for key in self._scene.cluster.machines[number].disk.keys[Space.META] if key.startswith(TREES)]
 
     def _may_damage(self, number: int, stored_key: bytes) -> bool:
-        """Not the last undamaged record, or hint, that holds something acknowledged."""
+        """Not the last undamaged record, or hint, that holds something acknowledged. Nor a key's only replica."""
+        if all(len(side) == 1 for side in self._scene.cluster.rings.newest.placement(stored_key).sides):
+            return False
         unsynced_too = self._scene.unsynced_too
         return self._scene.can_lose(number, wiped=True, others_may_lose_unsynced=unsynced_too, only_key=stored_key)
