@@ -33,7 +33,6 @@ from quorate.core.generations import holds_values
 from quorate.core.keyspace import key_hash, split_storage_key
 from quorate.core.limits import CLIENT_UNCOUNTED_BYTES
 from quorate.core.messages import HintedRead, Read, ReadReply, Status, Write
-from quorate.core.pages.missing import PagesMissing
 from quorate.core.quorum.get_tally import ABSENT_DIGEST, ASK_ANOTHER, DONE, FAIL, FETCH, WAIT, GetTally
 from quorate.core.record import Record, encode_record
 from quorate.core.record_types import TOMBSTONE, Lifetime
@@ -588,5 +587,5 @@ class GetOperation(GetTally):
             elif not coordinator.fence.reason:
                 try:
                     coordinator.storage.merge(self.key, self.merged, self.bucket, no_waiter, None)
-                except PagesMissing:
+                except StorageError:  # Pages are missing, or the disk has failed.
                     coordinator.ports.count("records_not_repaired")
