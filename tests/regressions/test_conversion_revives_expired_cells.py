@@ -17,7 +17,7 @@ from quorate.core.merged_backups import Source
 from quorate.core.messages import HoldsReply, Message
 from quorate.core.pages.layout import is_paged, roots_of
 from quorate.core.pages.page_set import children_in
-from quorate.core.record import decode_record, encode_record
+from quorate.core.record import Record, decode_record, encode_record
 from quorate.core.store import Admin, RestoredRecord
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.node.serving.test_kept_lifetimes import Cluster, on_key
@@ -198,3 +198,14 @@ def test_a_merge_spares_members_whose_lifetime_the_backup_has_missed(conflicts: 
     assert shown(cluster, "SCARD @") == expired + 2
     restore(cluster, cluster.first, backup, Source.WRITABLE)
     assert shown(cluster, "SCARD @") == expired + 2
+
+
+def test_a_merge_leaves_out_expired_increments_beside_those_of_another_cluster() -> None:
+    backup, target = backup_of(with_later_string("INCRBY @ 5")), Cluster("conflicts=lww")
+    record = decode_record(backup[-1][2])
+    cells = tuple(replace(cell, actor=cell.actor + 1) for cell in record.cells)
+    other = Record({cell.actor: cell.counter for cell in cells}, [], cells)
+    target.world.run(15_000)
+    restore(target, target.first, [(b"b", b"{k}0", encode_record(other))])
+    MembershipCluster.call(target, lambda reply: target.nodes[target.first].restore(backup, reply, Source.WRITABLE))
+    assert shown(target, "GET @") == b"1005"

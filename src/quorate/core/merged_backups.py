@@ -57,12 +57,13 @@ def may_merge(record: Record, source: Source, copies: Sequence[Record], serialis
 
 
 def holds_expired_of(record: Record, copies: Sequence[Record], now_ms: int) -> bool:
-    """True if `copies` have cells from a time that has expired in `record`.
+    """True if `copies` have cells that `record` knows, from a time that has expired in it.
 
     The cluster may know a longer lifetime. If the record came without its cells of that time, it would remove them.
     """
     since = generation_of(record, now_ms).since
-    cells = [cell for copy in copies for cell in value_cells(copy.cells)]
+    related = [copy for copy in copies if not copy.clock.keys().isdisjoint(record.clock)]
+    cells = [cell for copy in related for cell in value_cells(copy.cells)]
     return any((cell.value.oldest if isinstance(cell.value, Paged) else cell.time) < since for cell in cells)
 
 
