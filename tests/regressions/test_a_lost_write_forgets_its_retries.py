@@ -1,5 +1,5 @@
-"""Under last-write-wins, a write that lost by its time was dropped with its ids. With a fast clock, the first attempt of
-a retry then beat a later delete, and the retry of a put that had lost to an older value was reported as done."""
+"""Under last-write-wins, a write that lost by its time was dropped with its ids. With a fast clock, the first attempt
+of a retry then beat a later delete, and the retry of a put that had lost to an older value was reported as done."""
 
 from __future__ import annotations
 

@@ -26,6 +26,9 @@ during the plan is therefore always a new event, which no replica can have dropp
 Cells can have expired with a concurrent string, whose lifetime would go if it lost to a later sibling. So such a string
 beats a tombstone. If it loses to another string, the walk or the restore removes those cells.
 
+Cells can also outlive their own lifetime because of a concurrent string. From feature level 8, their claims and the
+latest string then get the key's lifetime, without a new event: of two forms of a claim, the longer wins.
+
 An empty bucket can also change without a plan. The ring first lists it as `switching`, which gives its writes the
 rules of READ_OLD. If it is still empty when every member uses that ring, there is nothing to walk, and it switches.
 
@@ -37,28 +40,42 @@ bucket); writing the surviving value again (that event could outlive a concurren
 from __future__ import annotations
 
 from operator import attrgetter
+from typing import Final
 
 from msgspec.structs import replace
 
 from quorate.core.buckets import Conflicts
-from quorate.core.causality.dotted_version_vectors import representatives, resolve_last_write_wins, winner
+from quorate.core.causality.dotted_version_vectors import (
+    representatives,
+    resolve_last_write_wins,
+    winner,
+    with_bucket_lifetime,
+)
 from quorate.core.causality.hybrid_logical_clock import TIME_MAX
-from quorate.core.cells import COUNTER, has_names, shown_type
-from quorate.core.generations import generation_of
+from quorate.core.cells import COUNTER, has_names, lifetime_cells, shown_type
+from quorate.core.generations import Generation, claimed, generation_of, has_generations, is_boundary
 from quorate.core.limits import ENDED_MAX
 from quorate.core.pages.layout import hidden_before, is_paged
 from quorate.core.record import TOMBSTONE, Record, Sibling
+from quorate.core.record_types import Cell, Lifetime
+
+PROLONGED_CLAIMS_LEVEL: Final = 8
 
 
-def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
+def settled(record: Record, conflicts: Conflicts, now_ms: int, level: int) -> Record:
     """`record` of a bucket with this mode, in a form that shows the same latest value in every mode.
 
     It is the same object if nothing has to change. Live siblings stay, because the change can still be aborted.
     """
-    if len(record.siblings) < 2:
-        return record
     if conflicts != "siblings":
         return resolve_last_write_wins(record)
+    record = _with_latest_winning(record, now_ms)
+    return _with_one_lifetime(record, now_ms) if level >= PROLONGED_CLAIMS_LEVEL else record
+
+
+def _with_latest_winning(record: Record, now_ms: int) -> Record:
+    if len(record.siblings) < 2:
+        return record
     found = generation_of(record, now_ms)
     if not found.siblings:
         return _without_tombstones(record) if has_names(record.cells) else record
@@ -81,6 +98,42 @@ def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
         latest[0] = replace(latest[0], time=min(winner(kept).time + 1, TIME_MAX))
     siblings = sorted(kept + [_inheriting(one, dropped, found.siblings) for one in latest], key=attrgetter("dot"))
     return record if siblings == record.siblings else Record(record.clock, siblings, record.cells)
+
+
+def _with_one_lifetime(record: Record, now_ms: int) -> Record:
+    """`record` in a form whose cells keep their lifetime, although it loses the strings before the latest."""
+    if not record.siblings or not has_names(record.cells) or not has_generations(record.cells):
+        return record
+    found = generation_of(record, now_ms)
+    if not found.siblings:
+        return record
+    cells, siblings, latest = record.cells, record.siblings, found.siblings[-1]
+    alone = claimed([], lifetime_cells(cells), (), now_ms)
+    if alone.since > found.since or _ends_before(alone.expiry_ms, found):
+        cells = tuple([_prolonged_claim(cell, found) for cell in cells])
+    if _ends_before(claimed([latest], lifetime_cells(cells), (), now_ms).expiry_ms, found):
+        siblings = [_prolonged_attempt(one, latest, found) for one in siblings]
+    return record if (siblings, cells) == (record.siblings, record.cells) else Record(record.clock, siblings, cells)
+
+
+def _ends_before(expiry_ms: int, found: Generation) -> bool:
+    return expiry_ms > 0 and not 0 < found.expiry_ms <= expiry_ms
+
+
+def _prolonged_claim(cell: Cell, found: Generation) -> Cell:
+    claim = cell.value
+    if not isinstance(claim, Lifetime) or cell.time < found.since or is_boundary(cell):
+        return cell
+    if _ends_before(claim.expiry_ms, found):
+        claim = replace(claim, expiry_ms=found.expiry_ms, own=found.own)
+    return replace(cell, value=replace(claim, since=min(claim.since, found.since)))
+
+
+def _prolonged_attempt(one: Sibling, latest: Sibling, found: Generation) -> Sibling:
+    """`one` with the key's lifetime, if it is an attempt at the write `latest`. A change by a command wins over it."""
+    if one.dot != latest.dot and not 0 < one.operation == latest.operation:
+        return one
+    return replace(one, expiry_ms=found.expiry_ms) if found.own else with_bucket_lifetime(one, found.expiry_ms)
 
 
 def without_revived_cells(record: Record, now_ms: int) -> Record:

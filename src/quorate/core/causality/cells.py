@@ -16,7 +16,7 @@ from typing import Final
 from quorate.core.causality.version_vectors import BLOCK, end_of_block
 from quorate.core.cells import MARK
 from quorate.core.marked_sums import joined_twins
-from quorate.core.record_types import Actor, Cell, Cells, MarkTree, Paged, Record, VersionVector
+from quorate.core.record_types import Actor, Cell, Cells, Lifetime, MarkTree, Paged, Record, VersionVector
 
 _BLOCK_CELLS: Final = 256
 """A power of 4."""
@@ -38,7 +38,7 @@ def sync_cells(left: Record, right: Record) -> Cells:
     for cell in only_mine:
         twin = only_theirs.pop(place_of(cell), None)
         if twin is not None:
-            both = joined_twins(cell, twin)
+            both = joined_twins(cell, twin) or _longer_claim(cell, twin)
             if both is None:
                 # Only after a store was brought back from a copy behind our back: both sides must choose alike.
                 both = twin if repr(twin.value) > repr(cell.value) else cell
@@ -52,6 +52,18 @@ def sync_cells(left: Record, right: Record) -> Cells:
         return mine
     merged = _changed(mine, lost, gained)
     return theirs if merged == theirs else merged
+
+
+def _longer_claim(cell: Cell, twin: Cell) -> Cell | None:
+    """Of two forms of one lifetime cell, the one that a conversion has prolonged (`core.conversion`)."""
+    one, other = cell.value, twin.value
+    if not isinstance(one, Lifetime) or not isinstance(other, Lifetime):
+        return None
+    return twin if _extent(other) > _extent(one) else cell
+
+
+def _extent(claim: Lifetime) -> tuple[bool, int, int, bool, bool]:
+    return (not claim.expiry_ms, claim.expiry_ms, -claim.since, claim.own, claim.keeps_expired)
 
 
 def differences(mine: Cells, theirs: Cells) -> tuple[list[Cell], list[Cell]]:

@@ -407,7 +407,7 @@ class _Restored:
         """The settled record, if expired cells would return without the siblings that lose."""
         bucket = self.bucket
         if len(record.siblings) > 1 and (bucket.last_write_wins or bucket.serialised or bucket.converting):
-            kept = settled(record, "siblings", now_ms)
+            kept = settled(record, "siblings", now_ms, view.level)
             self.reviving = kept if revives_cells(kept, now_ms) else None
             body = encode_record(self._resolved(kept))
         elif trace and self.bucket.serialised and view.level >= 3:

@@ -540,7 +540,8 @@ class Coordinator:
                 _refuse_growth(found[0], body)
             if bucket.converting and not replaces_all and not bucket.shows_one:
                 # The conversion may have passed this key already.
-                body = encode_record(settled(decode_record(body), "siblings", self.ports.clock.wall_ms()))
+                now_ms = self.ports.clock.wall_ms()
+                body = encode_record(settled(decode_record(body), "siblings", now_ms, self.view.level))
         except (CallerError, Overloaded, StorageError) as error:
             self._on_put_not_made(error, request, reply, timeout_ms, None if first is None else (key, first, w))
             return
