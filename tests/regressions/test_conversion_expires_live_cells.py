@@ -68,3 +68,35 @@ def test_the_key_keeps_its_lifetime(conflicts: str, early: str, first_ttl_ms: in
     assert (shown(cluster, "GET @"), shown(cluster, "PEXPIRETIME @")) == (b"1005", before)
     assert cluster.call(cluster.second, on_key(0, "INCR @")) == 1006
     assert shown(cluster, "PEXPIRETIME @") == before
+
+
+def after_writes_apart(properties: list[str], steps: list[tuple[int, str]]) -> Cluster:
+    """Each step gives commands to one of three replicas, which cannot reach each other."""
+    cluster = Cluster(*properties, "w=1", "r=1")
+    replicas = cluster.preference_list(b"{k}")[0]
+    for node in replicas[:2]:
+        for peer in set(cluster.nodes) - {node}:
+            cluster.cut(node, peer)
+    cluster.world.run(3_000)
+    for place, lines in steps:
+        assert not isinstance(cluster.call(replicas[place], on_key(0, f"{lines}; wait 20")), Exception)
+    cluster.heal()
+    cluster.world.run(5_000)
+    assert not isinstance(cluster.call(cluster.first, "KV.BUCKET b r=default w=default; wait 1000"), Exception)
+    return cluster
+
+
+@MODES
+def test_an_outranked_lifetime_does_not_return(conflicts: str) -> None:
+    steps = [(0, "SET @ 1 EX 6000; INCR @"), (2, "SET @ 10 EX 80"), (1, "SET @ 100")]
+    cluster = after_writes_apart(["ttl=200"], steps)
+    before = shown(cluster, "PEXPIRETIME @")
+    convert(cluster, conflicts)
+    assert (shown(cluster, "GET @"), shown(cluster, "PEXPIRETIME @")) == (b"101", before)
+
+
+@MODES
+def test_a_persisted_key_ignores_a_later_ttl_of_the_bucket(conflicts: str) -> None:
+    cluster = after_writes_apart([], [(2, "SET @ 1 EX 100; PERSIST @"), (1, "INCR @"), (0, "SET @ 100")])
+    convert(cluster, conflicts)
+    assert cluster.call(cluster.first, on_key(0, "KV.BUCKET b ttl=50; wait 1000; INCR @; TTL @")) == -1

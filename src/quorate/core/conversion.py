@@ -27,7 +27,8 @@ Cells can have expired with a concurrent string, whose lifetime would go if it l
 beats a tombstone. If it loses to another string, the walk or the restore removes those cells.
 
 Cells can also outlive their own lifetime because of a concurrent string. From feature level 8, their claims and the
-latest string then get the key's lifetime, without a new event: of two forms of a claim, the longer wins.
+latest string then get the key's lifetime, without a new event: of two forms of a claim, the longer wins. A claim
+that such a string had outranked must become shorter instead, and wins by a time that is one tick later.
 
 An empty bucket can also change without a plan. The ring first lists it as `switching`, which gives its writes the
 rules of READ_OLD. If it is still empty when every member uses that ring, there is nothing to walk, and it switches.
@@ -113,6 +114,10 @@ def _with_one_lifetime(record: Record, now_ms: int) -> Record:
         cells = tuple([_prolonged_claim(cell, found) for cell in cells])
     if _ends_before(claimed([latest], lifetime_cells(cells), (), now_ms).expiry_ms, found):
         siblings = [_prolonged_attempt(one, latest, found) for one in siblings]
+        latest = _prolonged_attempt(latest, latest, found)
+    left = claimed([latest], lifetime_cells(cells), (), now_ms)
+    if left.expiry_ms != found.expiry_ms or left.own != found.own:
+        cells = tuple([_exact_claim(cell, found) for cell in cells])
     return record if (siblings, cells) == (record.siblings, record.cells) else Record(record.clock, siblings, cells)
 
 
@@ -127,6 +132,14 @@ def _prolonged_claim(cell: Cell, found: Generation) -> Cell:
     if _ends_before(claim.expiry_ms, found):
         claim = replace(claim, expiry_ms=found.expiry_ms, own=found.own)
     return replace(cell, value=replace(claim, since=min(claim.since, found.since)))
+
+
+def _exact_claim(cell: Cell, found: Generation) -> Cell:
+    claim = cell.value
+    if not isinstance(claim, Lifetime) or cell.time < found.since or is_boundary(cell):
+        return cell
+    exact = replace(claim, expiry_ms=found.expiry_ms, own=found.own)
+    return cell if exact == claim else replace(cell, value=exact, time=min(cell.time + 1, TIME_MAX))
 
 
 def _prolonged_attempt(one: Sibling, latest: Sibling, found: Generation) -> Sibling:

@@ -38,7 +38,7 @@ def sync_cells(left: Record, right: Record) -> Cells:
     for cell in only_mine:
         twin = only_theirs.pop(place_of(cell), None)
         if twin is not None:
-            both = joined_twins(cell, twin) or _longer_claim(cell, twin)
+            both = joined_twins(cell, twin) or _rewritten_claim(cell, twin)
             if both is None:
                 # Only after a store was brought back from a copy behind our back: both sides must choose alike.
                 both = twin if repr(twin.value) > repr(cell.value) else cell
@@ -54,12 +54,12 @@ def sync_cells(left: Record, right: Record) -> Cells:
     return theirs if merged == theirs else merged
 
 
-def _longer_claim(cell: Cell, twin: Cell) -> Cell | None:
-    """Of two forms of one lifetime cell, the one that a conversion has prolonged (`core.conversion`)."""
+def _rewritten_claim(cell: Cell, twin: Cell) -> Cell | None:
+    """Of two forms of one lifetime cell, the one that a conversion has rewritten (`core.conversion`)."""
     one, other = cell.value, twin.value
     if not isinstance(one, Lifetime) or not isinstance(other, Lifetime):
         return None
-    return twin if _extent(other) > _extent(one) else cell
+    return twin if (twin.time, _extent(other)) > (cell.time, _extent(one)) else cell
 
 
 def _extent(claim: Lifetime) -> tuple[bool, int, int, bool, bool]:
