@@ -73,7 +73,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.core.causality.beaten import is_beaten
+from quorate.core.causality.beaten import is_beaten, unbeaten
 from quorate.core.causality.dotted_version_vectors import context_of, live_siblings, representatives
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.cells import has_names, latest_time
@@ -153,8 +153,9 @@ def collected(record: Record, horizon_ms: int) -> Record | None:
     if has_names(record.cells):
         if context_of(record).time >> LOGICAL_BITS < horizon_ms and not lives(record, horizon_ms - 1):
             return None
-        if any(sibling.kind != TOMBSTONE for sibling in record.siblings):
-            left = record.siblings
+        standing = unbeaten(record.siblings)
+        if any(sibling.kind != TOMBSTONE for sibling in standing):
+            left = [sibling for sibling in record.siblings if sibling in standing or sibling in left]
     elif not left and is_old:
         return None
     cells = mark_trees.collected(record.cells, horizon_ms)

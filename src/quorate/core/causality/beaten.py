@@ -45,7 +45,7 @@ def unmarked(sibling: Sibling) -> Sibling:
 
 
 def unbeaten(siblings: list[Sibling]) -> list[Sibling]:
-    """Those that are not beaten. All, if a write of cells has removed the winner and had not seen the others."""
+    """Those that are not beaten. All, if the winner is gone and `resolve_last_write_wins` has not run yet."""
     if len(siblings) < 2:
         return siblings
     return [one for one in siblings if not is_beaten(one)] or siblings

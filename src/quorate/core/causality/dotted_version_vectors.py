@@ -676,6 +676,8 @@ def resolve_last_write_wins(record: Record, level: int = 0) -> Record:
     A record with a beaten sibling shows by itself that the level is reached.
     """
     siblings = record.siblings
+    if record.cells and siblings and all(map(is_beaten, siblings)):  # A write of cells has removed the winner.
+        return Record(record.clock, [], record.cells)
     if len(siblings) < 2:
         return record
     rivals = [unmarked(one) for one in siblings]

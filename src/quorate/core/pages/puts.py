@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from quorate.core.causality.actor import ACTOR_MAX
+from quorate.core.causality.beaten import unbeaten
 from quorate.core.causality.cells import place_of
 from quorate.core.causality.dotted_version_vectors import context_of, has_ended, has_operation, with_all_attempts
 from quorate.core.causality.version_vectors import covers, descends, end_of_block
@@ -35,7 +36,7 @@ def is_done(record: Record, request: PutRequest, last_write_wins: bool) -> bool:
     """True if `record` shows that an earlier attempt has done `request`. The put then removes nothing."""
     if not request.operation:
         return False
-    adds_again = len(record.siblings) > 1 and (request.context is None or last_write_wins)
+    adds_again = len(unbeaten(record.siblings)) > 1 and (request.context is None or last_write_wins)
     return has_ended(record, request.operation) or not (adds_again or has_operation(record, request.operation) is None)
 
 

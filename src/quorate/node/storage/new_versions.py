@@ -129,9 +129,13 @@ def _spares_strings(change: Change) -> bool:
     return change.action == PATCH or (change.action == EXCHANGE and bool(change.name))
 
 
+def _stands_alone(done: Sibling, record: Record) -> bool:
+    return len(record.siblings) == 1 or (len(unbeaten(record.siblings)) == 1 and not is_beaten(done))
+
+
 def _result_of_retry(record: Record, seen: Context | None, done: Sibling | None, name: int) -> PutResult:
     clock, since = ({}, 0) if seen is None else (seen.clock, seen.since)
-    return PutResult(context_after_put(record, clock, done, name, since), len(record.siblings))
+    return PutResult(context_after_put(record, clock, done, name, since), len(unbeaten(record.siblings)))
 
 
 def _ended_before(record: Record, marker: int, request: PutRequest, name: int) -> Coordinated:
@@ -218,7 +222,7 @@ class NewVersions:
             done = done_before(record, request)
             if has_ended(record, operation):
                 return _ended_before(record, marker, request, name)
-            if done is not None and (len(record.siblings) == 1 or not replaces_all):
+            if done is not None and (_stands_alone(done, record) or not replaces_all):
                 return self._done_again(record, marker, done, request, name, replaces_all)
         has_cells = record is not None and bool(record.cells)
         if seen is not None:
@@ -318,7 +322,7 @@ class NewVersions:
             record = sync(record, Record({done.actor: done.counter, event.actor: event.counter}, [event]))
             done = event
         if seen is None and not record.cells:
-            result = PutResult(client_context(record, name), len(record.siblings))
+            result = PutResult(client_context(record, name), len(unbeaten(record.siblings)))
         else:
             result = _result_of_retry(record, seen, done, name)
         return result, encode_record(record), marker, NO_PREVIOUS, replaces_all
