@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from quorate.adapters.transport.tcp import TcpTransport
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.limits import (
     HANDSHAKE_TIMEOUT_MS,
     PEER_CONNECTIONS_MAX,
@@ -20,6 +21,8 @@ from tests.peer_cluster import ManualTime, credentials, make_identity
 from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members, started
 
 pytestmark = pytest.mark.integration
+
+NEXT_LEVEL = FEATURE_LEVEL_MAX + 1
 
 
 def other_cluster(identity: Identity) -> Identity:
@@ -33,7 +36,11 @@ def other_cluster(identity: Identity) -> Identity:
         ({"identity": msgspec.structs.replace(make_identity(2), id="ab" * 16)}, "wrong identity"),
         ({"credentials": credentials(b"another secret")}, "wrong secret"),
         (
-            {"identity": msgspec.structs.replace(make_identity(2), wire_version=9, wire_version_min=8)},
+            {
+                "identity": msgspec.structs.replace(
+                    make_identity(2), wire_version=NEXT_LEVEL + 1, wire_version_min=NEXT_LEVEL
+                )
+            },
             "wire version",
         ),
     ],
