@@ -28,7 +28,7 @@ if TYPE_CHECKING:
         Unavailable,
     )
 
-__version__ = "0.9.0"
+__version__ = "0.9.1"
 
 __all__ = [
     "Bucket",

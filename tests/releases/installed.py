@@ -41,6 +41,7 @@ RELEASES = [
     Release("95e852c3"),
     Release("303cd1ce"),
     Release("17cf899e"),
+    Release("302f9b50"),
 ]
 """Oldest first. To add a release, add its line."""
 CURRENT = Release("")
