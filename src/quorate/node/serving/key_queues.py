@@ -140,6 +140,7 @@ class KeyQueues:
 
     def _next(self, key: bytes) -> None:
         """The operation of `key` that was under way has answered."""
+        self._end_overdue(self.waiting[key])
         waiting = [one for one in self.waiting[key] if not one.answered]
         if not waiting:
             del self.waiting[key]
@@ -149,6 +150,13 @@ class KeyQueues:
         for one in waiting:
             one.begun = True
         self._begin(key, waiting, self._next)
+
+    def _end_overdue(self, waiting: list[WaitingRequest]) -> None:
+        """After a pause of this process, their timers may not have fired yet. Their clients have long moved on."""
+        if waiting:
+            now_ms = self._coordinator.ports.clock.monotonic_ms()
+            for one in [one for one in waiting if one.ends_ms < now_ms and not one.answered]:
+                one.on_time()
 
 
 def _together(waiting: list[WaitingRequest]) -> int:

@@ -37,6 +37,20 @@ def test_a_write_that_waits_for_another_is_answered_within_its_own_time() -> Non
     assert len(answers) == 4
 
 
+def test_a_waiting_write_does_not_begin_after_a_pause_beyond_its_time_limit() -> None:
+    cluster = SmallCluster()
+    change(cluster, 1, increment(0), key=b"c")
+    answers: list[Any] = []
+    for _ in range(2):
+        cluster.nodes[1].coordinator.put(PutRequest(b"b", b"c", changes=(increment(),)), answers.append, 1_000)
+    clock = cluster.ports[1]
+    running = clock.monotonic_ms
+    clock.monotonic_ms = lambda: running() + 10_000  # No timer has fired meanwhile.
+    cluster.world.run(20)
+    assert answers[1].kind == "unavailable"
+    assert change(cluster, 1, increment(), key=b"c") == [2]
+
+
 @pytest.mark.parametrize("gap_ms", range(1, 5))
 def test_what_was_written_before_counts_although_others_write_meanwhile(gap_ms: int) -> None:
     """Node 1 has missed that the lock was taken and the job done; and while it writes, another node does, too."""
