@@ -17,7 +17,7 @@ from quorate.core.merged_backups import Source
 from quorate.core.messages import HoldsReply, Message
 from quorate.core.pages.layout import is_paged, roots_of
 from quorate.core.pages.page_set import children_in
-from quorate.core.record import Record, decode_record, encode_record
+from quorate.core.record import EMPTY_CONTEXT, Record, decode_record, encode_record
 from quorate.core.store import Admin, RestoredRecord
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.node.serving.test_kept_lifetimes import Cluster, on_key
@@ -147,6 +147,30 @@ class SlowWalk(Cluster):
     def transmit(self, sender: int, target: int, message: Message) -> None:
         if target != self.slow or not isinstance(message, HoldsReply):
             super().transmit(sender, target, message)
+
+
+@MODES
+@pytest.mark.parametrize("addition", ["INCRBY @ 5", adding("SADD", "old", 200)], ids=["counter", "large set"])
+def test_nor_does_a_sibling_that_is_put_after_the_walk(conflicts: str, addition: str) -> None:
+    cluster = SlowWalk()
+    for number in range(20):
+        cluster.call(cluster.first, f"SET b:other{number} 1")
+    cluster.part(cluster.first, cluster.fallback)
+    cluster.call(cluster.second, on_key(0, "SET @ 100 EX 2"))
+    cluster.call(cluster.first, on_key(0, addition))
+    cluster.heal()
+    cluster.world.run(5_000)
+    assert shown(cluster, "EXISTS @") == 0
+    cluster.slow = cluster.fallback
+    cluster.call(cluster.first, f"KV.BUCKET b conflicts={conflicts}")
+    view = cluster.nodes[cluster.first].view
+    assert view.bucket(b"b").converting
+    refusal = cluster.put(cluster.first, b"{k}0", b"1000", context=EMPTY_CONTEXT)
+    cluster.slow = 0
+    cluster.run_until(lambda: view.bucket(b"b").properties.conflicts == conflicts, "the change ends")
+    cluster.world.run(1_000)
+    assert shown(cluster, "EXISTS @") == 0
+    assert refusal.kind == "overloaded"
 
 
 def test_a_slow_walk_ends_although_the_pages_that_it_has_read_are_gone() -> None:

@@ -18,7 +18,7 @@ from quorate.core.causality.retries import has_long_list
 from quorate.core.causality.write_rules import HEALTHY
 from quorate.core.cells import EXPIRY, has_names
 from quorate.core.changes import ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, Change, long_write_ms
-from quorate.core.conversion import settled
+from quorate.core.conversion import revives_cells, settled
 from quorate.core.errors import CallerError, Overloaded, StorageError
 from quorate.core.keyspace import bucket_name, canonical_name, slot_of_name, split_storage_key, storage_key
 from quorate.core.limits import (
@@ -81,6 +81,10 @@ HELD_BACK: Final = "this node's copy is an old one and is compared with the othe
 JOINING: Final = "no replica of the key can be reached, and this node does not have the data yet; ask another node"
 WITH_CONFLICTS: Final = "the bucket has just become always writable"
 LEFT: Final = "this node has left the cluster, and no replica can be reached from it; ask another node"
+
+_WOULD_REVIVE: Final = (
+    "the bucket's conflicts are changing, and one more sibling would bring back expired data of this key; retry later"
+)
 
 
 def _nothing_done(error: CallerError | Overloaded | StorageError) -> Failure:
@@ -159,6 +163,17 @@ def _refuse_growth(record: Record | None, body: bytes) -> None:
             f"the concurrent values of this key would have {len(body)} bytes together, and {RECORD_BYTES_MAX} is the"
             " limit; get the key, merge its values, and put the result with the context of that get"
         )
+
+
+def _converted(body: bytes, now_ms: int, level: int) -> bytes:
+    """The record of a put during a conversion, which may have passed its key already.
+
+    Raises `Overloaded` if expired cells would return with it. Only the merge of all replicas may drop those.
+    """
+    record = settled(decode_record(body), "siblings", now_ms, level)
+    if revives_cells(record, now_ms):
+        raise Overloaded(_WOULD_REVIVE, 1_000)
+    return encode_record(record)
 
 
 def _written(operation: PutOperation, written: bool) -> None:
@@ -539,9 +554,7 @@ class Coordinator:
             if len(body) > RECORD_BYTES_MAX and first is None:
                 _refuse_growth(found[0], body)
             if bucket.converting and not replaces_all and not bucket.shows_one:
-                # The conversion may have passed this key already.
-                now_ms = self.ports.clock.wall_ms()
-                body = encode_record(settled(decode_record(body), "siblings", now_ms, self.view.level))
+                body = _converted(body, self.ports.clock.wall_ms(), self.view.level)
         except (CallerError, Overloaded, StorageError) as error:
             self._on_put_not_made(error, request, reply, timeout_ms, None if first is None else (key, first, w))
             return
