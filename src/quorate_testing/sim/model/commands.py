@@ -133,6 +133,7 @@ def _strings(step: Step, key: Key, words: list[str]) -> object:
             old = _old_value(step, key)
             if old is not None:
                 _remove_taken(key)
+                key.restart_concurrent_ttl()
             elif not step.binds_lifetime and key.choose.maybe():
                 key.clear()
             return old

@@ -196,6 +196,12 @@ class Key:
             self._remove([fact])
             self.add(LIFETIME, "", fact.value._replace(since=before.since))
 
+    def restart_concurrent_ttl(self) -> None:
+        """A removal in two steps is also a write to what was created between them."""
+        step = self._step
+        if step.ttls_ms[self.name] and not step.alone and step.conflicts != "none" and self.choose.maybe():
+            self.add(LIFETIME, "", Lifetime(step.now, self._bucket_end(), False, KEPT, step.write))
+
     def _is_own(self, end: Moment | None) -> bool:
         """A bucket without a `ttl` need not remember that a key was told to stay for ever."""
         return end is not None and (end != NEVER or bool(self._step.ttls_ms[self.name]) or not self.choose.maybe())
