@@ -34,6 +34,7 @@ CAUGHT_BY = {
     "a-stale-coordinator-does-not-read-first": 1,
     "a-conversion-drops-a-live-value": 7,
     "a-conversion-has-no-plan": 7,
+    "a-context-outlives-its-register": 86,
     "a-register-has-two-quorums": 6,
     "registers-have-no-copies": 1,
     "a-move-waits-only-for-the-first-region": 1,
@@ -70,6 +71,10 @@ def test_every_read_between_rounds_is_answered_and_judged() -> None:
 @pytest.mark.slow
 def test_the_search_revisits_a_guess_that_is_read_many_rounds_later() -> None:
     assert run(36_701_188, MIXED).violations == []
+
+
+def test_the_second_step_of_a_getdel_may_restart_the_ttl() -> None:
+    assert run(80_000_574, MIXED).violations == []
 
 
 @pytest.mark.slow

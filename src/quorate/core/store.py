@@ -51,7 +51,7 @@ from quorate.core.ranges import Body, Bucket, Count, Hash, Key, Number, Reason, 
 from quorate.core.record import BY_BUCKET, LIFETIME_CHANGED, VALUE, Cell, Cells, Context, Record, Sibling
 from quorate.core.record_types import CONTEXT_MARKS_MAX, Lifetime, Mark, Paged, Step, VersionVector
 from quorate.core.ring.ring import Ring
-from quorate.core.sums import counting_marks, resets_in, totals_in, without_marked
+from quorate.core.sums import counting_marks, register_totals_in, resets_in, totals_in, without_marked
 from quorate.core.transactions import Transactions
 from quorate.core.users import PasswordHash, UserChange
 
@@ -234,7 +234,7 @@ def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> G
 
 def context_with_totals(record: Record, name: int, shows: bool) -> Context:
     """The context of `record`, with what it holds of partial sums (`core.sums`)."""
-    marks = totals_in(record.cells)
+    marks = totals_in(record.cells) if shows else register_totals_in(record.cells)
     if record.cells and not record.siblings:
         return Context(record.clock, latest_time(record.cells), name, (), marks, () if shows else None)
     context = replace(context_of(record, name), marks=marks)

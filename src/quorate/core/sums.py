@@ -23,6 +23,10 @@ From feature level 3, a paged collection keeps all but a few marks in trees inst
 
 A context carries the totals that its reader saw. If they do not fit, it is flagged `PARTIAL`, and the coordinator takes
 them from its own record. It refuses the write if that record is older than the context, or a run has grown since.
+
+A register has no runs: its plain sums all count as run 0, and it leaves no marks. After a change of `conflicts`, nobody
+can tell how much of such a sum an earlier reader has seen. So the sum is never continued, and a context that lacks it
+is refused. A register also folds sums into scores, so its own contexts are refused after any change of the cells.
 """
 
 from __future__ import annotations
@@ -37,13 +41,26 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.version_vectors import descends, end_of_block
-from quorate.core.cells import COUNTER, EXPIRY, HASH, HYPERLOGLOG, MARK, SORTED_SET, amount_in, cells_of
+from quorate.core.cells import COUNTER, EXPIRY, HASH, HYPERLOGLOG, MARK, SORTED_SET, amount_in, cells_of, value_cells
 from quorate.core.errors import CallerError
 from quorate.core.hyperloglog import REGISTERS
 from quorate.core.limits import CELLS_BYTES_MAX
 from quorate.core.marked_sums import rest_of
 from quorate.core.pages.layout import are_paged
-from quorate.core.record_types import PARTIAL, Actor, Cell, Cells, Context, Dot, Mark, MarkedSum, Paged, Record, Sum
+from quorate.core.record_types import (
+    OF_REGISTER,
+    PARTIAL,
+    Actor,
+    Cell,
+    Cells,
+    Context,
+    Dot,
+    Mark,
+    MarkedSum,
+    Paged,
+    Record,
+    Sum,
+)
 from quorate.core.sketches import has_log, sketch_in
 
 MARKS_KEPT_MS: Final = 30 * 86_400_000
@@ -245,6 +262,14 @@ def totals_in(cells: Cells) -> tuple[Mark, ...]:
     return resets_in(cells) + tuple(totals)
 
 
+def register_totals_in(cells: Cells) -> tuple[Mark, ...]:
+    """`totals_in` for a register, whose bucket may be always writable when the context is used."""
+    totals = totals_in(cells)
+    if totals or (cells and cells[-1].name[:1] in (HYPERLOGLOG, SORTED_SET)):
+        return (*totals, OF_REGISTER)
+    return totals
+
+
 def _has_paged_sums(cell: Cell) -> bool:
     value = cell.value
     return isinstance(value, Paged) and any(writer[2] for writer in value.writers)
@@ -268,6 +293,22 @@ def lacks_totals(record: Record | None, seen: Context) -> bool:
         value, known = cell.value, end_of_block(seen.clock.get(cell.actor, 0))
         if isinstance(value, Sum) and value.run <= known < cell.counter and run_of(cell) not in carried:
             return True
+    return False
+
+
+def misses_register_write(record: Record | None, seen: Context) -> bool:
+    """True if a register may have rewritten sums or sketches since the read `seen`."""
+    cells, clock = () if record is None else value_cells(record.cells), seen.clock
+    if OF_REGISTER in seen.marks:
+        if record is None or not descends(record.clock, clock):
+            return True
+        return any(end_of_block(clock.get(cell.actor, 0)) < cell.counter for cell in cells)
+    sketches = {mark.actor for mark in seen.marks if mark.name == HYPERLOGLOG}
+    for cell in cells:
+        if 0 < end_of_block(clock.get(cell.actor, 0)) < cell.counter:
+            has_lost_log = cell.name == HYPERLOGLOG and cell.actor in sketches and not has_log(cell)
+            if has_lost_log or isinstance(cell.value, (int, float)):
+                return True
     return False
 
 

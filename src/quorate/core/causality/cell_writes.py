@@ -466,11 +466,13 @@ class CellWrite:
         self._written[name] = [*others, Cell(name, self._actor, counter, event.time, value)]
 
     def _own_sum(self, cells: list[Cell]) -> Cell | None:
-        """The run that this actor continues. One that was reset in part stays as it is."""
-        marks = self.event.marks
+        """The run that this actor continues. One that was reset in part stays as it is, and so does a register's."""
+        marks, merges = self.event.marks, self.event.merges
         for cell in cells:
             value = cell.value
             is_own = cell.actor == self._actor and read.amount_in(value) is not None
+            if is_own and merges and not (isinstance(value, Sum) and value.run):
+                continue
             if is_own and not (marks and run_of(cell) in marks) and not (type(value) is MarkedSum and value.reset):
                 return cell
         return None

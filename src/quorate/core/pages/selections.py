@@ -38,7 +38,7 @@ class Selection(NamedTuple):
     seen: tuple[Dot, ...] | None = None
     """If it is set: instead, the cells that this clock does not cover. With `sums_beside`: the sums that it covers."""
     grown: bool = False
-    """With `seen`: only the sums whose run began within that clock. This tree has no order either."""
+    """With `seen`: only the sums whose run may have begun within that clock. This tree has no order either."""
     gap: tuple[int, int] = (0, 0)
     """Without the cells from the first of these HLC times until before the second."""
     unread_before: int = 0
@@ -70,7 +70,8 @@ class Selection(NamedTuple):
         if cell.counter <= known and cell.time >= self.unread_before:
             return bool(self.sums_beside) and self._is_foreign_sum(cell)
         if self.grown:
-            return isinstance(cell.value, Sum) and cell.value.run <= known
+            value = cell.value
+            return value.run <= known if isinstance(value, Sum) else known > 0 and amount_in(value) is not None
         return not self.sums_beside
 
 

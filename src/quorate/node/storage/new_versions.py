@@ -78,7 +78,7 @@ from quorate.core.record import (
     encode_record,
 )
 from quorate.core.store import PutRequest, PutResult
-from quorate.core.sums import lacks_totals, outgrows_log, resets_in, with_marks
+from quorate.core.sums import lacks_totals, misses_register_write, outgrows_log, resets_in, with_marks
 from quorate.node.storage.epochs import Epochs
 from quorate.node.storage.records import Previous
 from quorate.node.view import ClusterView
@@ -96,6 +96,10 @@ _COUNTER_MAX: Final = 1 << 62
 _NO_TOTALS: Final = (
     "the context cannot carry all counters of this key, and this node holds another version of them, so increments "
     "could count twice; read the key again, or subtract what you have read with HINCRBY or ZINCRBY"
+)
+_CONVERTED: Final = (
+    "the bucket's conflicts have changed since this context was read, or the key was rewritten, and this node holds "
+    "another version of it, so increments could count twice; read the key again"
 )
 _NO_LOG: Final = "this HyperLogLog has grown too much since the read to remove only what was read; read the key again"
 _ENDED_MEANWHILE: Final = "another attempt at it has been replaced or deleted in the meantime"
@@ -301,8 +305,11 @@ class NewVersions:
 
     def _refuse_inexact(self, record: Record | None, seen: Context) -> None:
         """Feature level 1 has no marks, so a refusal would not help there."""
-        if writes_level_2(record, self._view.level) and lacks_totals(record, seen):
+        has_marks = writes_level_2(record, self._view.level)
+        if has_marks and lacks_totals(record, seen):
             raise CallerError(_NO_TOTALS)
+        if has_marks and misses_register_write(record, seen):
+            raise CallerError(_CONVERTED)
         if record is not None and outgrows_log(record, seen):
             raise CallerError(_NO_LOG)
 

@@ -129,7 +129,7 @@ def as_in_model(command: Words, reply: Any) -> object:
         code = str(reply).split()[0]
         if code in ("UNAVAILABLE", "OVERLOADED", "LATE"):
             return NOT_DONE
-        if "cannot carry all counters" in str(reply) and code == "ERR":
+        if "could count twice; read the key again" in str(reply) and code == "ERR":
             return NO_TOTALS
         return WRONG_BUCKET if "conflicts=none" in str(reply) and code == "ERR" else Error(code)
     if command[0] == "KV.RANGE":

@@ -223,9 +223,13 @@ def _takes(write: Operation, put: Operation) -> bool:
 
 def _may_lack_totals(write: Operation, history: Sequence[Operation]) -> bool:
     """May it be refused, and change nothing? Only if the key has had counters in a large collection, and one has grown
-    since the read, or the coordinator may not find the version that was read."""
+    since the read, or the coordinator may not find the version that was read. Or if a register has changed since."""
     read = write.follows
-    if read is None or write.decided or not write.paged:
+    if read is None or write.decided:
+        return False
+    if "none" in read.conflicts and _may_differ(read, write, history):
+        return True
+    if not write.paged:
         return False
     increments = [one for one in history if any(words[0] in ("HINCRBY", "ZINCRBY") for words in one.commands)]
     if not any(_may_see(one, read) for one in increments):
@@ -236,6 +240,12 @@ def _may_lack_totals(write: Operation, history: Sequence[Operation]) -> bool:
         return True
     writes = [one for one in history if one is not write and one.commands[0][0] not in READS]
     return any(_may_see(one, read) and not must_see(one, write) for one in writes)
+
+
+def _may_differ(read: Operation, write: Operation, history: Sequence[Operation]) -> bool:
+    """May the coordinator of `write` hold another version than `read` has seen?"""
+    others = [one for one in history if one is not write and one.commands[0][0] not in READS]
+    return write.disturbed or any(_may_see(one, write) and not must_see(one, read) for one in others)
 
 
 def _may_return(put: Operation, history: Sequence[Operation]) -> bool:

@@ -21,6 +21,7 @@ from quorate.node.serving import cell_operation, coordinator, doubts, lifetime_o
 from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.listing import Listing
 from quorate.node.serving.moved_copies import MovedCopy
+from quorate.node.storage import new_versions
 from quorate.node.storage.pages import PageStore
 from quorate.node.storage.recent_operations import RecentOperations
 from quorate_testing.sim.faults import KINDS
@@ -168,6 +169,16 @@ def a_conversion_drops_a_live_value(patches: Patches) -> None:
 )
 def a_conversion_has_no_plan(patches: Patches) -> None:
     patches.replace(bucket_changes, "converting", lambda present, table, bucket: with_buckets(present, table))
+
+
+@mutant(
+    "A context from before a change of conflicts leaves the sums and sketches that a register has rewritten.",
+    ("model",),
+    SimOptions(workload="mixed", features=("hyperloglog", "none", "context", "race", "conversion")),
+    "few seeds enable all the features that it needs",
+)
+def a_context_outlives_its_register(patches: Patches) -> None:
+    patches.replace(new_versions, "misses_register_write", lambda record, seen: False)
 
 
 @_of_model("A region decides its buckets while it is still joining.", "string", "none", "regions", "lost region")

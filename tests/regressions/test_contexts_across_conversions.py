@@ -1,0 +1,101 @@
+"""A write with a context from before a change of `conflicts` left increments that its reader had counted."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.regressions.test_conversion_revives_expired_cells import adding, convert, shown
+from tests.unit.node.serving.test_kept_lifetimes import Cluster, on_key
+
+MODES = pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+WRITES = pytest.mark.parametrize("write", ["KV.DEL @ CTX {}", "KV.PUT @ 0 CTX {}"])
+
+# Before the read, after it, and the command that shows the key.
+REWRITES = {
+    "large hash": (f"{adding('HSET', 'f', 200)}; HINCRBY @ n 5", "HINCRBY @ n 3", "HGET @ n"),
+    "hash without totals": (f"{adding('HSET', 'f', 110)}; HINCRBY @ n 5", "HINCRBY @ n 3", "HGET @ n"),
+    "sketch": ("PFADD @ a b", "PFADD @ c", "PFCOUNT @"),
+    "counter that begins again": ("INCRBY @ 5", "DEL @; INCRBY @ 3", "GET @"),
+    "counter": ("INCRBY @ 5", "INCRBY @ 3", "GET @"),
+}
+
+
+def call(cluster: Cluster, lines: str, node: int = 0):
+    return cluster.call(node or cluster.first, on_key(0, lines))
+
+
+def context_after(cluster: Cluster, lines: str) -> str:
+    assert not isinstance(call(cluster, lines), Exception)
+    return call(cluster, "KV.GET @")[0].decode()
+
+
+def assert_refused(cluster: Cluster, write: str, read: str) -> None:
+    before = shown(cluster, read)
+    for node in cluster.nodes:
+        assert str(call(cluster, write, node)).startswith("ERR")
+    assert shown(cluster, read) == before
+
+
+@MODES
+@WRITES
+@pytest.mark.parametrize("kind", REWRITES)
+def test_a_registers_context_is_refused_once_the_key_has_changed(conflicts: str, write: str, kind: str) -> None:
+    (before, after, read), cluster = REWRITES[kind], Cluster("conflicts=none")
+    context = context_after(cluster, before)
+    call(cluster, after)
+    convert(cluster, conflicts)
+    assert_refused(cluster, write.format(context), read)
+    assert call(cluster, f"KV.DEL @ CTX {context_after(cluster, 'EXISTS @')}; EXISTS @") == 0
+
+
+@MODES
+@pytest.mark.parametrize("kind", REWRITES)
+def test_it_still_fits_an_unchanged_key(conflicts: str, kind: str) -> None:
+    cluster = Cluster("conflicts=none")
+    context = context_after(cluster, REWRITES[kind][0])
+    convert(cluster, conflicts)
+    call(cluster, f"KV.DEL @ CTX {context}", cluster.fallback)
+    assert shown(cluster, "EXISTS @") == 0
+
+
+@MODES
+def test_a_fallback_refuses_it(conflicts: str) -> None:
+    cluster = Cluster("conflicts=none w=2")
+    context = context_after(cluster, "INCRBY @ 5")
+    call(cluster, "DEL @; INCRBY @ 3")
+    convert(cluster, conflicts)
+    cluster.part(cluster.fallback)
+    cluster.world.run(3_000)
+    assert str(call(cluster, f"KV.PUT @ 0 CTX {context} W 1", cluster.fallback)).startswith("ERR")
+    cluster.heal()
+    cluster.world.run(5_000)
+    assert shown(cluster, "GET @") == b"3"
+
+
+@MODES
+@pytest.mark.parametrize("kind", REWRITES)
+@pytest.mark.parametrize("goes_on", [False, True])
+def test_so_is_a_context_from_before_the_key_was_a_register(conflicts: str, kind: str, goes_on: bool) -> None:
+    (before, after, read), cluster = REWRITES[kind], Cluster(f"conflicts={conflicts}")
+    context = context_after(cluster, before)
+    convert(cluster, "none")
+    call(cluster, after)
+    convert(cluster, conflicts)
+    if goes_on:
+        call(cluster, after.split("; ")[-1])
+    assert_refused(cluster, f"KV.DEL @ CTX {context}", read)
+
+
+@MODES
+@pytest.mark.parametrize(("add", "read"), [("INCRBY @ {}", "GET @"), ("ZINCRBY @ {} m", "ZSCORE @ m")])
+def test_a_reset_is_exact_after_a_register_has_continued_two_runs(conflicts: str, add: str, read: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    context = context_after(cluster, add.format(1))
+    call(cluster, f"{add.format(20)}; KV.DEL @ CTX {context}; {add.format(300)}")
+    convert(cluster, "none")
+    call(cluster, f"{add.format(4_000)}; {add.format(50_000)}")
+    convert(cluster, conflicts)
+    assert shown(cluster, read) == b"54320"
+    context = context_after(cluster, "EXISTS @")
+    call(cluster, f"{add.format(600_000)}; KV.DEL @ CTX {context}")
+    assert shown(cluster, read) == b"600000"
