@@ -125,9 +125,14 @@ def _ends_before(expiry_ms: int, found: Generation) -> bool:
     return expiry_ms > 0 and not 0 < found.expiry_ms <= expiry_ms
 
 
-def _prolonged_claim(cell: Cell, found: Generation) -> Cell:
+def _present_claim(cell: Cell, found: Generation) -> Lifetime | None:
+    """The lifetime that `cell` claims for the generation that lives, if any."""
     claim = cell.value
-    if not isinstance(claim, Lifetime) or cell.time < found.since or is_boundary(cell):
+    return claim if isinstance(claim, Lifetime) and cell.time >= found.since and not is_boundary(cell) else None
+
+
+def _prolonged_claim(cell: Cell, found: Generation) -> Cell:
+    if (claim := _present_claim(cell, found)) is None:
         return cell
     if _ends_before(claim.expiry_ms, found):
         claim = replace(claim, expiry_ms=found.expiry_ms, own=found.own)
@@ -135,8 +140,7 @@ def _prolonged_claim(cell: Cell, found: Generation) -> Cell:
 
 
 def _exact_claim(cell: Cell, found: Generation) -> Cell:
-    claim = cell.value
-    if not isinstance(claim, Lifetime) or cell.time < found.since or is_boundary(cell):
+    if (claim := _present_claim(cell, found)) is None:
         return cell
     exact = replace(claim, expiry_ms=found.expiry_ms, own=found.own)
     return cell if exact == claim else replace(cell, value=exact, time=min(cell.time + 1, TIME_MAX))

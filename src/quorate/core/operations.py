@@ -5,6 +5,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
+from quorate.core.causality.beaten import is_beaten, unbeaten
 from quorate.core.causality.dotted_version_vectors import has_ended, has_operation
 from quorate.core.errors import CallerError
 from quorate.core.limits import REQUEST_TIMEOUT_MAX_MS
@@ -53,3 +54,8 @@ def done_before(record: Record, request: PutRequest) -> Sibling | None:
     ):
         raise CallerError(ANOTHER_WRITE)
     return done
+
+
+def stands_alone(done: Sibling, record: Record) -> bool:
+    """True if a retry of a put that replaces everything finds nothing left to replace beside its attempt `done`."""
+    return len(record.siblings) == 1 or (len(unbeaten(record.siblings)) == 1 and not is_beaten(done))

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from quorate.core.causality.actor import ACTOR_MAX
-from quorate.core.causality.beaten import unbeaten
 from quorate.core.causality.cells import place_of
 from quorate.core.causality.dotted_version_vectors import context_of, has_ended, has_operation, with_all_attempts
 from quorate.core.causality.version_vectors import covers, descends, end_of_block
+from quorate.core.operations import stands_alone
 from quorate.core.pages import layout, mark_trees, tree
 from quorate.core.pages.layout import can_be_paged, cells_in, is_paged, paged_in
 from quorate.core.pages.page_set import PageSet
@@ -36,8 +36,9 @@ def is_done(record: Record, request: PutRequest, last_write_wins: bool) -> bool:
     """True if `record` shows that an earlier attempt has done `request`. The put then removes nothing."""
     if not request.operation:
         return False
-    adds_again = len(unbeaten(record.siblings)) > 1 and (request.context is None or last_write_wins)
-    return has_ended(record, request.operation) or not (adds_again or has_operation(record, request.operation) is None)
+    done, replaces_all = has_operation(record, request.operation), request.context is None or last_write_wins
+    is_held = done is not None and (stands_alone(done, record) or not replaces_all)
+    return is_held or has_ended(record, request.operation)
 
 
 def replaced_by(record: Record, context: Context | None, last_write_wins: bool) -> VersionVector:

@@ -62,7 +62,7 @@ from quorate.core.kept_lifetimes import KeptLifetime, lifetime_to_keep
 from quorate.core.keyspace import key_hash
 from quorate.core.limits import SIBLINGS_MAX
 from quorate.core.messages import NO_PREVIOUS
-from quorate.core.operations import ENDED, FOREIGN_CONTEXT, done_before
+from quorate.core.operations import ENDED, FOREIGN_CONTEXT, done_before, stands_alone
 from quorate.core.pages.excerpts import RecordWrite
 from quorate.core.pages.page_set import PageSet
 from quorate.core.ports import Clock
@@ -131,10 +131,6 @@ def _result_beside_others(
 
 def _spares_strings(change: Change) -> bool:
     return change.action == PATCH or (change.action == EXCHANGE and bool(change.name))
-
-
-def _stands_alone(done: Sibling, record: Record) -> bool:
-    return len(record.siblings) == 1 or (len(unbeaten(record.siblings)) == 1 and not is_beaten(done))
 
 
 def _result_of_retry(record: Record, seen: Context | None, done: Sibling | None, name: int) -> PutResult:
@@ -226,7 +222,7 @@ class NewVersions:
             done = done_before(record, request)
             if has_ended(record, operation):
                 return _ended_before(record, marker, request, name)
-            if done is not None and (_stands_alone(done, record) or not replaces_all):
+            if done is not None and (stands_alone(done, record) or not replaces_all):
                 return self._done_again(record, marker, done, request, name, replaces_all)
         has_cells = record is not None and bool(record.cells)
         if seen is not None:
