@@ -16,6 +16,12 @@ REWRITES = {
     "hash without totals": (f"{adding('HSET', 'f', 110)}; HINCRBY @ n 5", "HINCRBY @ n 3", "HGET @ n"),
     "sketch": ("PFADD @ a b", "PFADD @ c", "PFCOUNT @"),
     "counter that begins again": ("INCRBY @ 5", "DEL @; INCRBY @ 3", "GET @"),
+    "rounded score": ("ZADD @ 100 n; ZINCRBY @ 0.1 n", "ZINCRBY @ 0.1 n", "ZSCORE @ n"),
+    "long token": (
+        "; ".join([f"ZINCRBY @ 1 {number:01000}" for number in range(20)]) + "; ZADD @ 100 n; ZINCRBY @ 0.1 n",
+        "ZINCRBY @ 0.1 n",
+        "ZSCORE @ n",
+    ),
     "counter": ("INCRBY @ 5", "INCRBY @ 3", "GET @"),
 }
 
@@ -99,3 +105,41 @@ def test_a_reset_is_exact_after_a_register_has_continued_two_runs(conflicts: str
     context = context_after(cluster, "EXISTS @")
     call(cluster, f"{add.format(600_000)}; KV.DEL @ CTX {context}")
     assert shown(cluster, read) == b"600000"
+
+
+@MODES
+@pytest.mark.parametrize("members", [0, 200])
+@pytest.mark.parametrize("repeats_reset", [False, True])
+def test_a_register_keeps_the_rest_of_a_run_from_earlier_contexts(
+    conflicts: str, members: int, repeats_reset: bool
+) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    first = context_after(cluster, "HINCRBY @ n 1000")
+    call(cluster, f"HINCRBY @ n 20; KV.DEL @ CTX {first}")
+    second = context_after(cluster, "EXISTS @")
+    call(cluster, adding("HSET", "f", members + 1))
+    convert(cluster, "none")
+    call(cluster, "HSET @ other 1")
+    convert(cluster, conflicts)
+    if repeats_reset:
+        call(cluster, f"KV.DEL @ CTX {first}")
+    else:
+        assert not isinstance(call(cluster, f"HINCRBY @ n 3; KV.DEL @ CTX {second}"), Exception)
+    assert shown(cluster, "HGET @ n") == (b"20" if repeats_reset else b"3")
+
+
+@MODES
+def test_increments_after_the_change_stay(conflicts: str) -> None:
+    cluster = Cluster("conflicts=none")
+    context = context_after(cluster, "INCRBY @ 5")
+    convert(cluster, conflicts)
+    call(cluster, f"INCRBY @ 3; KV.DEL @ CTX {context}")
+    assert shown(cluster, "GET @") == b"3"
+
+
+@MODES
+def test_a_copied_sketch_is_not_taken_for_a_registers(conflicts: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    context = context_after(cluster, "PFADD @ a b")
+    assert not isinstance(call(cluster, f"PFADD @x c; RENAME @x @; KV.DEL @ CTX {context}"), Exception)
+    assert shown(cluster, "PFCOUNT @") == 1

@@ -322,8 +322,6 @@ class Register(Record, frozen=True):
 CONTEXT_MARKS_MAX: Final = 4 * CELLS_MAX
 PARTIAL: Final = Mark(b"", 1, 0, 1, 0, 0, False)
 """Among the marks of a context: some totals are missing. It has the form of a checkpoint, which older nodes ignore."""
-OF_REGISTER: Final = Mark(b"", 1, 0, 2, 0, 0, False)
-"""In the same form: the context was read in a `conflicts=none` bucket, from a key that can hold sums."""
 
 
 class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):

@@ -26,7 +26,7 @@ them from its own record. It refuses the write if that record is older than the 
 
 A register has no runs: its plain sums all count as run 0, and it leaves no marks. After a change of `conflicts`, nobody
 can tell how much of such a sum an earlier reader has seen. So the sum is never continued, and a context that lacks it
-is refused. A register also folds sums into scores, so its own contexts are refused after any change of the cells.
+is refused. The same holds for the sums of feature level 1.
 """
 
 from __future__ import annotations
@@ -41,20 +41,31 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.version_vectors import descends, end_of_block
-from quorate.core.cells import COUNTER, EXPIRY, HASH, HYPERLOGLOG, MARK, SORTED_SET, amount_in, cells_of, value_cells
+from quorate.core.cells import (
+    COUNTER,
+    EXPIRY,
+    HASH,
+    HYPERLOGLOG,
+    MARK,
+    SORTED_SET,
+    amount_in,
+    cells_of,
+    lifetime_cells,
+    value_cells,
+)
 from quorate.core.errors import CallerError
 from quorate.core.hyperloglog import REGISTERS
 from quorate.core.limits import CELLS_BYTES_MAX
 from quorate.core.marked_sums import rest_of
 from quorate.core.pages.layout import are_paged
 from quorate.core.record_types import (
-    OF_REGISTER,
     PARTIAL,
     Actor,
     Cell,
     Cells,
     Context,
     Dot,
+    Lifetime,
     Mark,
     MarkedSum,
     Paged,
@@ -165,6 +176,16 @@ def without_marked(cells: Cells, marks: dict[Run, Mark]) -> Cells:
     return tuple(result)
 
 
+def for_register(cells: Cells, marks: dict[Run, Mark]) -> Cells:
+    """`without_marked` for a register, which drops the marks. What is left of a run is a plain sum, or an earlier
+    context would subtract its part again."""
+    left = []
+    for cell in without_marked(cells, marks):
+        is_rest = isinstance(cell.value, Sum) and run_of(cell) in marks
+        left.append(Cell(cell.name, cell.actor, cell.counter, cell.time, amount_in(cell.value)) if is_rest else cell)
+    return tuple(left)
+
+
 def _rest(cell: Cell, amount: int | float, mark: Mark) -> Sum | bytes:
     if cell.name == HYPERLOGLOG:
         return sketch_in(cell).after_reset(mark.time).encoded()
@@ -263,10 +284,10 @@ def totals_in(cells: Cells) -> tuple[Mark, ...]:
 
 
 def register_totals_in(cells: Cells) -> tuple[Mark, ...]:
-    """`totals_in` for a register, whose bucket may be always writable when the context is used."""
+    """`totals_in` for a register. If its bucket becomes always writable, only a replica can tell if they still hold."""
     totals = totals_in(cells)
-    if totals or (cells and cells[-1].name[:1] in (HYPERLOGLOG, SORTED_SET)):
-        return (*totals, OF_REGISTER)
+    if PARTIAL not in totals and (totals or (cells and cells[-1].name == HYPERLOGLOG)):
+        return (*totals, PARTIAL)
     return totals
 
 
@@ -296,20 +317,25 @@ def lacks_totals(record: Record | None, seen: Context) -> bool:
     return False
 
 
-def misses_register_write(record: Record | None, seen: Context) -> bool:
+def misses_register_write(record: Record, seen: Context) -> bool:
     """True if a register may have rewritten sums or sketches since the read `seen`."""
-    cells, clock = () if record is None else value_cells(record.cells), seen.clock
-    if OF_REGISTER in seen.marks:
-        if record is None or not descends(record.clock, clock):
+    for cell in value_cells(record.cells):
+        known = end_of_block(seen.clock.get(cell.actor, 0))
+        if known >= cell.counter:
+            continue
+        if isinstance(cell.value, (int, float)) and (known or seen.marks):
             return True
-        return any(end_of_block(clock.get(cell.actor, 0)) < cell.counter for cell in cells)
-    sketches = {mark.actor for mark in seen.marks if mark.name == HYPERLOGLOG}
-    for cell in cells:
-        if 0 < end_of_block(clock.get(cell.actor, 0)) < cell.counter:
-            has_lost_log = cell.name == HYPERLOGLOG and cell.actor in sketches and not has_log(cell)
-            if has_lost_log or isinstance(cell.value, (int, float)):
-                return True
+        if known and cell.name == HYPERLOGLOG and _includes_sketch_read(cell, record, seen):
+            return True
     return False
+
+
+def _includes_sketch_read(cell: Cell, record: Record, seen: Context) -> bool:
+    """A register's sketch has no log, and includes its actor's earlier ones. A copy has none either, but is new."""
+    claims = [one.value for one in lifetime_cells(record.cells) if isinstance(one.value, Lifetime)]
+    if has_log(cell) or any(claim.since == cell.time for claim in claims):
+        return False
+    return PARTIAL in seen.marks or any(mark.name == HYPERLOGLOG and mark.actor == cell.actor for mark in seen.marks)
 
 
 def outgrows_log(record: Record, seen: Context) -> bool:

@@ -53,7 +53,7 @@ from quorate.core.record_types import (
     Sibling,
     StoredValue,
 )
-from quorate.core.sums import Run, counting_marks, is_run, mark_cells, marks_after, marks_for, without_marked
+from quorate.core.sums import Run, counting_marks, for_register, is_run, mark_cells, marks_after, marks_for
 
 NOTHING_KEPT: Final = KeptLifetime()
 PILED_UP_MAX: Final = 128
@@ -86,7 +86,7 @@ class CellEvent:
         self.found = found = self._generation()
         self.marks: dict[Run, Mark] = counting_marks(record.cells, found.since) if found.cells else {}
         if rules.linear and self.marks:  # They are from before the bucket was converted.
-            found.cells, self.marks = without_marked(found.cells, self.marks), {}
+            found.cells, self.marks = for_register(found.cells, self.marks), {}
         self.since = found.since
         self.expiry_ms = found.expiry_ms
         self.own = found.own

@@ -450,6 +450,7 @@ class CellWrite:
             self._write_sum(name, cells, own, added)
             if self._linear and self._value(self._written[name]) != score:  # The partial sum has rounded otherwise.
                 self._reset(name, [self.event.cell(name, read.score_of(score))])
+                self._write_sum(name, self._written[name], None, 0)  # It shows that the score includes increments.
         self.changed = True
         after = self._value(self._written[name])  # The last digit may be another one than that of `score`.
         assert isinstance(after, float)

@@ -71,7 +71,7 @@ class Selection(NamedTuple):
             return bool(self.sums_beside) and self._is_foreign_sum(cell)
         if self.grown:
             value = cell.value
-            return value.run <= known if isinstance(value, Sum) else known > 0 and amount_in(value) is not None
+            return value.run <= known if isinstance(value, Sum) else amount_in(value) is not None
         return not self.sums_beside
 
 

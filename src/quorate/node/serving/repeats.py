@@ -27,7 +27,7 @@ from quorate.core.messages import NO_PREVIOUS
 from quorate.core.operations import AGE_ASSUMED, FORGOTTEN, age_of, done_before, shows
 from quorate.core.pages.puts import unread
 from quorate.core.record import Context, Record, encode_record
-from quorate.core.record_types import OF_REGISTER, PARTIAL
+from quorate.core.record_types import PARTIAL
 from quorate.core.removals import overlap
 from quorate.core.store import FIRST_ATTEMPT, Failure, PutRequest, PutResult
 from quorate.node.serving.rules import rules_of
@@ -50,7 +50,7 @@ def needs_read(request: PutRequest, placement: Placement) -> bool:
     if not placement.coordinates:
         return False
     context = request.context
-    if context is not None and (PARTIAL in context.marks or OF_REGISTER in context.marks or needs_version(context)):
+    if context is not None and (PARTIAL in context.marks or needs_version(context)):
         return True
     return is_repeat(request)
 

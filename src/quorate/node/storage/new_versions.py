@@ -98,8 +98,8 @@ _NO_TOTALS: Final = (
     "could count twice; read the key again, or subtract what you have read with HINCRBY or ZINCRBY"
 )
 _CONVERTED: Final = (
-    "the bucket's conflicts have changed since this context was read, or the key was rewritten, and this node holds "
-    "another version of it, so increments could count twice; read the key again"
+    "since this context was read, the key has changed, and so has its bucket's conflicts or the feature level, so "
+    "increments could count twice; read the key again"
 )
 _NO_LOG: Final = "this HyperLogLog has grown too much since the read to remove only what was read; read the key again"
 _ENDED_MEANWHILE: Final = "another attempt at it has been replaced or deleted in the meantime"
@@ -304,7 +304,7 @@ class NewVersions:
         has_marks = writes_level_2(record, self._view.level)
         if has_marks and lacks_totals(record, seen):
             raise CallerError(_NO_TOTALS)
-        if has_marks and misses_register_write(record, seen):
+        if has_marks and record is not None and misses_register_write(record, seen):
             raise CallerError(_CONVERTED)
         if record is not None and outgrows_log(record, seen):
             raise CallerError(_NO_LOG)
