@@ -77,6 +77,14 @@ def test_the_second_step_of_a_getdel_may_restart_the_ttl() -> None:
     assert run(80_000_574, MIXED).violations == []
 
 
+def test_getset_may_spare_expired_increments_that_another_region_has_prolonged() -> None:
+    assert run(81_003_807, MIXED).violations == []
+
+
+def test_an_increment_may_see_a_delete_with_a_context_and_miss_the_put_before_it() -> None:
+    assert run(81_003_792, MIXED).violations == []
+
+
 @pytest.mark.slow
 def test_the_search_revisits_a_choice_within_a_command() -> None:
     assert run(38_002_833, MIXED).violations == []

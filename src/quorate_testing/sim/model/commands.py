@@ -105,7 +105,10 @@ def _old_value(step: Step, key: Key) -> str | None:
 
 def _exchange(step: Step, key: Key, value: str) -> str | None:
     old, before = _old_value(step, key), key.lifetime
+    expired = [fact for fact in key.all if fact not in key.live]
     _put(key, value)
+    if not step.alone and any(isinstance(fact.value, int) for fact in expired) and key.choose.maybe():
+        key.restore(expired)  # It has not returned these increments, and another region may have prolonged them.
     if before is not None and is_number(value) and step.at_level_6:
         key.continue_generation(before)
     return old

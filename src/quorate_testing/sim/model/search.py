@@ -445,7 +445,9 @@ class _Search:
             return (state,)
         added = frozenset(fact for fact in state.facts if fact.write // COMMANDS_MAX == number)
         known = removed & common.facts
-        stages = (state,) if known == removed else (State(added, known), state)
+        # A write with a context passes on only what that covers, not the other writes that came before it.
+        is_whole = known == removed and not (self._all_stages and "CTX" in operation.commands[0])
+        stages = (state,) if is_whole else (State(added, known), state)
         first_of_round = self._first_of_round[operation.round] * COMMANDS_MAX
         missed = frozenset(fact for fact in known if fact.write >= first_of_round)
         first = known - missed
