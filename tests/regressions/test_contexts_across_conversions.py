@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.core.changes import IF_UNCHANGED
+from quorate.core.record import EMPTY_CONTEXT
+from quorate.core.store import PutRequest
 from tests.regressions.test_conversion_revives_expired_cells import adding, convert, shown
 from tests.unit.node.serving.test_kept_lifetimes import Cluster, on_key
 
@@ -143,3 +146,11 @@ def test_a_copied_sketch_is_not_taken_for_a_registers(conflicts: str) -> None:
     context = context_after(cluster, "PFADD @ a b")
     assert not isinstance(call(cluster, f"PFADD @x c; RENAME @x @; KV.DEL @ CTX {context}"), Exception)
     assert shown(cluster, "PFCOUNT @") == 1
+
+
+def test_a_condition_that_was_forwarded_across_the_change_can_be_tried_again() -> None:
+    cluster, answers = Cluster(), []
+    request = PutRequest(b"b", b"{k}0", delete=True, context=EMPTY_CONTEXT, condition=IF_UNCHANGED)
+    for remaining_ms in (500, 0):
+        cluster.nodes[cluster.first].coordinator.put(request, answers.append, remaining_ms)
+    assert [answer.kind for answer in answers] == ["unavailable", "caller"]

@@ -368,7 +368,9 @@ class Coordinator:
             limit = self.ports.options.value_bytes_max
             refusal = Failure("caller", f"the value has {len(request.value)} bytes; the limit is {limit}")
         if request.condition and not bucket.serialised and self.view.serves:
-            refusal = Failure("caller", needs_serialised(request.bucket))
+            # The node that has forwarded it still knew the bucket as `conflicts=none`.
+            why = WITH_CONFLICTS if remaining_ms else needs_serialised(request.bucket)
+            refusal = Failure("unavailable" if remaining_ms else "caller", why)
         elif not bucket.serialised and _is_for_register(request):
             refusal = Failure("unavailable", WITH_CONFLICTS)
         if refusal is not None:

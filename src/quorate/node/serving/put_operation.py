@@ -44,9 +44,8 @@ from quorate.node.view import BucketView, Placement
 if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
 
-WITHOUT_CONFLICTS: Final = (
-    "the bucket has just changed to conflicts=none; read the key, and repeat the write if it is missing"
-)
+WITHOUT_CONFLICTS: Final = "the bucket has just changed to conflicts=none"
+_CHANGED_MEANWHILE: Final = f"{WITHOUT_CONFLICTS}; read the key, and repeat the write if it is missing"
 
 _OK: Final = int(Status.OK)
 _ANSWERED: Final = int(Status.ANSWERED)
@@ -471,7 +470,7 @@ class PutOperation(PutTally):
         bucket = coordinator.view.bucket(name)
         retired = coordinator.view.is_retired(self.key)
         if retired or bucket.serialised:  # No read would find it, or another write may have been decided without it.
-            self._answer(coordinator.peers.failure("unknown", RETIRED if retired else WITHOUT_CONFLICTS, []), [])
+            self._answer(coordinator.peers.failure("unknown", RETIRED if retired else _CHANGED_MEANWHILE, []), [])
             self._close()
             return
         coordinator.load.in_flight -= 1
