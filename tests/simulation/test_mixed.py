@@ -86,6 +86,11 @@ def test_an_increment_may_see_a_delete_with_a_context_and_miss_the_put_before_it
 
 
 @pytest.mark.slow
+def test_an_element_that_expire_has_not_seen_may_stay_in_a_sketch_that_grows() -> None:
+    assert run(82_000_080, MIXED).violations == []
+
+
+@pytest.mark.slow
 def test_the_search_revisits_a_choice_within_a_command() -> None:
     assert run(38_002_833, MIXED).violations == []
 

@@ -120,17 +120,24 @@ def _written_after(lifetime: Lifetime, facts: list[Fact], choose: Chooser) -> li
     late = {write: lifetime.end.is_before(at, choose) for write, at in times.items()}
     left = [fact for fact in facts if late[fact.write] and fact.value is not lifetime]
     # As with a delete, an increment that the command had not seen may count, if its counter is used again.
-    counting = {(fact.type, fact.name) for fact in left if isinstance(fact.value, int) and lifetime.own}
+    counting = {_run_of(fact) for fact in left if lifetime.own} - {None}
     # It may be older than the value, unless it can belong to an earlier generation.
     is_first = not any(other.end.surely_before(lifetime.since) for other in lifetimes_in(facts))
     unseen = [
         fact
         for fact in facts
-        if isinstance(fact.value, int) and (fact.type, fact.name) in counting and not late[fact.write]
+        if _run_of(fact) in counting and not late[fact.write]
         if fact.at != LONG_AGO and fact.write not in lifetime.saw
         if is_first or not fact.at.surely_before(lifetime.since)
     ]
     return left + [fact for fact in unseen if choose.maybe()]
+
+
+def _run_of(fact: Fact) -> tuple[str, str] | None:
+    """The counter or the HyperLogLog that `fact` adds to."""
+    if fact.type == HYPERLOGLOG:
+        return fact.type, ""
+    return (fact.type, fact.name) if isinstance(fact.value, int) else None
 
 
 def lifetime_of(facts: list[Fact], now: Moment, choose: Chooser) -> Lifetime | None:
