@@ -64,21 +64,21 @@ from quorate.core.causality.dotted_version_vectors import (
     winner,
 )
 from quorate.core.causality.version_vectors import covers
-from quorate.core.cells import has_names, latest_time
+from quorate.core.cells import has_names, latest_time, lifetime_cells, value_cells
 from quorate.core.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
-from quorate.core.record import Context, Record, Sibling, VersionVector
-from quorate.core.record_types import CONTEXT_MARKS_MAX, LIFETIME_CHANGED, TOMBSTONE
-from quorate.core.sums import marks_for, marks_in
+from quorate.core.record import Cell, Context, Dot, Record, Sibling, VersionVector
+from quorate.core.record_types import CONTEXT_MARKS_MAX, LIFETIME_CHANGED, TOMBSTONE, Lifetime
+from quorate.core.sums import is_run, marks_for, marks_in, run_of
 
 
 def beside(own: Sibling, record: Record, last_write_wins: bool, known: VersionVector) -> Context | None:
     """What stands in `record` beside `own`, the event of a put that was to replace everything, or has beaten it there.
 
     None: nothing does, or (where siblings are kept) a writer that has seen `own` has replaced it already. `known`: by
-    the sender before the write came. If that has `own`, a writer that had seen it has changed cells since.
+    the sender before the write came. If that has `own`, cells that began with it are from writers that had seen it.
     """
     others = [sibling for sibling in record.siblings if sibling.dot != own.dot]
-    if not others and own in record.siblings and covers(known, *own.dot):
+    if not others and own in record.siblings and covers(known, *own.dot) and _cells_follow(own, record):
         return None
     if not (others or has_names(record.cells)) or (len(others) == len(record.siblings) and not last_write_wins):
         return None
@@ -90,20 +90,51 @@ def beside(own: Sibling, record: Record, last_write_wins: bool, known: VersionVe
     return Context(record.clock, time, 0, latest_of(tuple(ended)), tuple(marks[:CONTEXT_MARKS_MAX]))
 
 
+def _cells_follow(own: Sibling, record: Record) -> bool:
+    """False if the generation of the cells has another beginning than `own`: the put may have missed them."""
+    for cell in lifetime_cells(record.cells) if has_names(record.cells) else ():
+        claim = cell.value
+        if isinstance(claim, Lifetime) and (
+            claim.since < own.time if own.kind == TOMBSTONE else claim.since != own.time
+        ):
+            return False
+    return True
+
+
+def arrives_beside_cells(held: Record, merged: Record) -> list[Dot]:
+    """The new siblings in `merged`, if cells that were `held` stay beside them.
+
+    Their puts may still arrive themselves. Under skewed clocks, no time then shows that those cells came first.
+    """
+    new = [one.dot for one in merged.siblings if not covers(held.clock, *one.dot)]
+    if not new or not has_names(held.cells):
+        return []
+    before = set(map(_identity, value_cells(held.cells)))
+    return new if any(_identity(cell) in before for cell in value_cells(merged.cells)) else []
+
+
+def _identity(cell: Cell) -> tuple[bytes, int, int]:
+    """It stays the same while a sum grows."""
+    return run_of(cell) if is_run(cell) else (cell.name, *cell.dot)
+
+
 Told = tuple[Context, bytes]
 """`Contested.others` and `.held`."""
 
 
-def told(flags: int, own: Record, merged: Record, body: bytes, last_write_wins: bool, held: Record) -> Told | None:
+def told(
+    flags: int, own: Record, merged: Record, body: bytes, last_write_wins: bool, held: Record, had_cells: bool = False
+) -> Told | None:
     """What the writer of `own` has to hear from a node that has made `merged` of it and the record `held`, if anything.
 
-    `flags`: of the write. `body`: `held`, encoded.
+    `flags`: of the write. `body`: `held`, encoded. `had_cells`: the put has come before (`arrives_beside_cells`).
     """
     if flags & FLAG_CHANGES_CELLS:
         return None if merged is own and not _drops_a_lifetime(own, held) else (context_of(merged), body)
     if flags & FLAG_KEEPS_CELLS:
         merged = Record(before_each(merged.cells, merged.clock), merged.siblings)
-    others = beside(own.siblings[0], merged, last_write_wins, held.clock) if len(own.siblings) == 1 else None
+    known = {} if had_cells else held.clock
+    others = beside(own.siblings[0], merged, last_write_wins, known) if len(own.siblings) == 1 else None
     if others is None:
         return None
     if has_names(merged.cells) and (name := _built_on(own.siblings[0], held)):

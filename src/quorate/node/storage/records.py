@@ -28,7 +28,7 @@ from quorate.core.pages.contests import contest_if_paged
 from quorate.core.pages.layout import is_paged
 from quorate.core.ports import Clock
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
-from quorate.core.quorum.second_round import told
+from quorate.core.quorum.second_round import arrives_beside_cells, told
 from quorate.core.record import Record, encode_record, record_of_peer
 from quorate.node.storage.commit_queue import CommitQueue
 from quorate.node.storage.decoded_records import DecodedRecords
@@ -278,8 +278,11 @@ class RecordStore:
         merged = self.pages.synced(key, mine, theirs) if mine.cells or theirs.cells else sync(mine, theirs)
         if last_write_wins:
             merged = resolve_last_write_wins(merged, self.recent.level())
+        if mine.cells and merged.siblings:
+            self.recent.note_beside_cells(key, arrives_beside_cells(mine, merged))
         if contested is not None:
-            found = told(flags, theirs, merged, mine_body, last_write_wins, mine)
+            had_cells = bool(mine.cells) and self.recent.came_beside_cells(key, theirs)
+            found = told(flags, theirs, merged, mine_body, last_write_wins, mine, had_cells)
             if found is not None:
                 callback, argument = contested, (argument, contest_if_paged(key, merged, flags, found))
         if merged is mine:
