@@ -15,6 +15,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from types import CodeType, FrameType
 from typing import Any
 
@@ -177,6 +178,10 @@ def test_a_loop_may_be_interrupted_anywhere(new_loop: Callable[[], Any], error: 
         async with asyncio.timeout(10):
             await asyncio.gather(bucket.get("a"), bucket.get("b"), return_exceptions=True)
 
+    async def some_turns() -> None:
+        for _ in range(5):
+            await asyncio.sleep(0)
+
     with FakeCluster(2) as cluster:
         cluster.values = {f"b:{key}".encode(): (key.encode(), "text/plain", 0) for key in "abc"}
         db = loop.run_until_complete(connect())
@@ -186,6 +191,9 @@ def test_a_loop_may_be_interrupted_anywhere(new_loop: Callable[[], Any], error: 
             # If the call had just ended, asyncio still has its order to stop, and would apply it to the next run.
             loop.call_soon(loop.stop)
             loop.run_forever()
+            if new_loop is uvloop.new_event_loop:  # It stops one turn later, so one of the two orders may be left.
+                with suppress(RuntimeError):
+                    loop.run_until_complete(some_turns())
             loop.run_until_complete(_each_has_its_own(bucket))
             instruction += 3
         assert instruction > 100
