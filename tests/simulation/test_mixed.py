@@ -34,7 +34,6 @@ CAUGHT_BY = {
     "a-stale-coordinator-does-not-read-first": 1,
     "a-conversion-drops-a-live-value": 7,
     "a-conversion-has-no-plan": 7,
-    "a-context-outlives-its-register": 86,
     "a-register-has-two-quorums": 6,
     "registers-have-no-copies": 1,
     "a-move-waits-only-for-the-first-region": 1,
@@ -152,7 +151,7 @@ def test_every_planted_bug_of_the_data_model_has_a_seed() -> None:
     by_scenario = {"a-merge-revives-a-lost-proposal"}  # See `test_merge_revives_what_a_conversion_dropped`.
     # See `STORIES` in `test_mutants`.
     by_scenario |= {"a-dropped-lifetime-beats-a-later-one", "a-take-in-doubt-ignores-receipts"}
-    by_scenario.add("a-drain-hides-concurrent-increments")
+    by_scenario |= {"a-drain-hides-concurrent-increments", "a-context-outlives-its-register"}
     assert {*CAUGHT_BY, *by_scenario} == {name for name, one in mutants().items() if one.options.workload == "mixed"}
 
 

@@ -23,6 +23,7 @@ from quorate_testing.sim.mutants.registry import Mutant, hunted, mutants, named,
 from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.run import run
 from tests.regressions import test_changed_conflicts_drop_values as changed_conflicts
+from tests.regressions import test_contexts_across_conversions as contexts
 from tests.regressions import test_definite_failure_becomes_visible as definite_failure
 from tests.regressions import test_drain_hides_concurrent_increments as drains
 from tests.regressions import test_earlier_lifetime_beats_a_later_one as earlier_lifetime
@@ -83,6 +84,9 @@ STORIES: dict[str, Callable[[], None]] = {
         earlier_lifetime.test_the_later_change_wins_whatever_has_replaced_the_value("siblings", "DEL b:k", 4)
     ),
     "a-drain-hides-concurrent-increments": lambda: drains.test_between_healthy_regions(drains.CREATIONS[0]),
+    "a-context-outlives-its-register": lambda: contexts.test_a_registers_context_is_refused_once_the_key_has_changed(
+        "lww", "KV.DEL @ CTX {}", "sketch"
+    ),
     "a-take-in-doubt-ignores-receipts": lambda: test_doubts.test_receipts_survive_restarts("SPOP @", None),
     "read-repair-drops-tombstones": test_node.test_read_repair_brings_a_delete_as_well,
     "a-fallback-counts-beside-its-home": test_sloppy_quorum.test_a_slow_home_and_its_fallback_count_as_one,

@@ -176,6 +176,7 @@ def a_conversion_has_no_plan(patches: Patches) -> None:
     ("model",),
     SimOptions(workload="mixed", features=("hyperloglog", "none", "context", "race", "conversion")),
     "few seeds enable all the features that it needs",
+    unseen_because="few seeds change a key between a read and the end of a conversion; a scenario covers it",
 )
 def a_context_outlives_its_register(patches: Patches) -> None:
     patches.replace(new_versions, "misses_register_write", lambda record, seen: False)
