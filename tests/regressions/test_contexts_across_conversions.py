@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.core.changes import IF_UNCHANGED
+from quorate.core.limits import CLOCK_SKEW_MAX_MS
 from quorate.core.record import EMPTY_CONTEXT
 from quorate.core.store import PutRequest
 from tests.regressions.test_conversion_revives_expired_cells import adding, convert, shown
@@ -36,6 +37,15 @@ def call(cluster: Cluster, lines: str, node: int = 0):
 def context_after(cluster: Cluster, lines: str) -> str:
     assert not isinstance(call(cluster, lines), Exception)
     return call(cluster, "KV.GET @")[0].decode()
+
+
+def at_lone_fallback(cluster: Cluster, write: str):
+    cluster.part(cluster.fallback)
+    cluster.world.run(3_000)
+    reply = call(cluster, write, cluster.fallback)
+    cluster.heal()
+    cluster.world.run(5_000)
+    return reply
 
 
 def assert_refused(cluster: Cluster, write: str, read: str) -> None:
@@ -73,11 +83,7 @@ def test_a_fallback_refuses_it(conflicts: str) -> None:
     context = context_after(cluster, "INCRBY @ 5")
     call(cluster, "DEL @; INCRBY @ 3")
     convert(cluster, conflicts)
-    cluster.part(cluster.fallback)
-    cluster.world.run(3_000)
-    assert str(call(cluster, f"KV.PUT @ 0 CTX {context} W 1", cluster.fallback)).startswith("ERR")
-    cluster.heal()
-    cluster.world.run(5_000)
+    assert str(at_lone_fallback(cluster, f"KV.PUT @ 0 CTX {context} W 1")).startswith("ERR")
     assert shown(cluster, "GET @") == b"3"
 
 
@@ -93,6 +99,35 @@ def test_so_is_a_context_from_before_the_key_was_a_register(conflicts: str, kind
     if goes_on:
         call(cluster, after.split("; ")[-1])
     assert_refused(cluster, f"KV.DEL @ CTX {context}", read)
+
+
+@MODES
+@pytest.mark.parametrize("kind", ["counter", "sketch", "rounded score"])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_fallback_refuses_that_too(conflicts: str, kind: str, restarts: bool) -> None:
+    (before, after, read), cluster = REWRITES[kind], Cluster(f"conflicts={conflicts}")
+    context = context_after(cluster, before)
+    convert(cluster, "none")
+    call(cluster, after)
+    convert(cluster, conflicts)
+    value = shown(cluster, read)
+    if restarts:
+        cluster.kill(cluster.fallback)
+        cluster.come_back(cluster.fallback)
+    assert str(at_lone_fallback(cluster, f"KV.DEL @ CTX {context} W 1")).startswith("UNAVAILABLE")
+    assert shown(cluster, read) == value
+
+
+@MODES
+def test_a_fallback_takes_a_context_from_well_after_the_change(conflicts: str) -> None:
+    cluster = Cluster("conflicts=none")
+    call(cluster, "INCRBY @ 5")
+    convert(cluster, conflicts)
+    cluster.world.run(CLOCK_SKEW_MAX_MS + 1_000)
+    context = context_after(cluster, "DEL @; INCRBY @ 20")
+    call(cluster, "INCRBY @ 3")
+    assert not isinstance(at_lone_fallback(cluster, f"KV.DEL @ CTX {context} W 1"), Exception)
+    assert shown(cluster, "GET @") == b"3"
 
 
 @MODES

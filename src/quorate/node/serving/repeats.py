@@ -102,9 +102,9 @@ def judge(
 def lacks_version(
     coordinator: Coordinator, placement: Placement, record: Record | None, request: PutRequest
 ) -> Failure | None:
-    """The refusal of a put whose context `needs_version`, if its coordinator does not hold that."""
+    """The refusal of a put that must build on the version that was read, if its coordinator does not hold that."""
     context = request.context
-    if context is None or not needs_version(context):
+    if context is None or not (needs_version(context) or _may_miss_a_register(coordinator, placement, context)):
         return None
     if shows(record, request.operation) or (record and descends(record.clock, context.clock)):
         return None
@@ -112,6 +112,17 @@ def lacks_version(
     if is_old and placement.coordinates and all(map(coordinator.peers.usable, placement.others)):
         return None  # It was deleted and collected, and a retry would not find it either.
     return Failure("unknown" if is_repeat(request) else "unavailable", _NOT_HELD)
+
+
+def _may_miss_a_register(coordinator: Coordinator, placement: Placement, context: Context) -> bool:
+    """True at a fallback, if the bucket may have had `conflicts=none` since the read of these totals.
+
+    A register rewrites sums so that totals no longer fit, and only a replica sees that (`misses_register_write`).
+    """
+    if placement.coordinates or not context.marks or PARTIAL in context.marks:
+        return False
+    written_ms = (context.time >> LOGICAL_BITS) - coordinator.ports.options.clock_skew_max_ms
+    return 0 < coordinator.rings.converted_ms >= written_ms
 
 
 def _stands_beside_cells(record: Record, request: PutRequest) -> bool:
