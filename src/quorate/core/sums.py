@@ -332,8 +332,10 @@ def misses_register_write(record: Record, seen: Context) -> bool:
 
 def _includes_sketch_read(cell: Cell, record: Record, seen: Context) -> bool:
     """A register's sketch has no log, and includes its actor's earlier ones. A copy has none either, but is new."""
-    claims = [one.value for one in lifetime_cells(record.cells) if isinstance(one.value, Lifetime)]
-    if has_log(cell) or any(claim.since == cell.time for claim in claims):
+    if has_log(cell):
+        return False
+    claims = lifetime_cells(record.cells)
+    if any(isinstance(one.value, Lifetime) and one.value.since == cell.time for one in claims):
         return False
     return PARTIAL in seen.marks or any(mark.name == HYPERLOGLOG and mark.actor == cell.actor for mark in seen.marks)
 

@@ -471,10 +471,11 @@ class CellWrite:
         marks, merges = self.event.marks, self.event.merges
         for cell in cells:
             value = cell.value
-            is_own = cell.actor == self._actor and read.amount_in(value) is not None
-            if is_own and merges and not (isinstance(value, Sum) and value.run):
+            if cell.actor != self._actor or read.amount_in(value) is None:
                 continue
-            if is_own and not (marks and run_of(cell) in marks) and not (type(value) is MarkedSum and value.reset):
+            if merges and not (isinstance(value, Sum) and value.run):
+                continue
+            if not (marks and run_of(cell) in marks) and not (type(value) is MarkedSum and value.reset):
                 return cell
         return None
 
