@@ -7,6 +7,7 @@ import pytest
 
 from quorate.core.messages import Message
 from quorate.core.store import Failure, PutRequest, PutResult
+from quorate.node.storage.arrivals import Arrivals
 from tests.regressions.test_a_lost_write_forgets_its_retries import third_of
 from tests.regressions.test_conversion_revives_expired_cells import adding, shown
 from tests.unit.node.serving.test_kept_lifetimes import Cluster, on_key
@@ -30,7 +31,7 @@ class SlowLinks(Cluster):
             self.transmit(sender, target, message)
 
 
-def overtaken_put(conflicts: str, missed: str, meanwhile: str, delete: bool = False, skew_ms: int = 0):
+def overtaken_put(conflicts: str, missed: str, meanwhile: str, delete=False, skew_ms=0, forgets=False):
     """The put's coordinator has `missed` a write, and the second replica hears of the put through the first."""
     cluster, answers = SlowLinks(conflicts), []
     first, second, third = cluster.first, cluster.second, third_of(cluster)
@@ -40,6 +41,8 @@ def overtaken_put(conflicts: str, missed: str, meanwhile: str, delete: bool = Fa
     cluster.nodes[third].put(PutRequest(b"b", b"{k}0", b"" if delete else b"100", delete=delete), answers.append)
     cluster.world.run(3)
     cluster.call(first, on_key(0, f"{meanwhile}; wait 3"))
+    if forgets:
+        cluster.nodes[second].storage.records.arrivals = Arrivals()
     cluster.held[second, third].clear()
     cluster.release(second, third)
     cluster.release(third, second)
@@ -78,3 +81,76 @@ def test_increments_that_build_on_the_put_alone_stay(conflicts: str) -> None:
     cluster, answer = overtaken_put(conflicts, "SET @ 5", "INCR @")
     assert isinstance(answer, PutResult) or answer.kind == "unknown"
     assert shown(cluster, "GET @") == b"101"
+
+
+def assert_is_not_acknowledged_beside(cluster: Cluster, answer, read: str, missed) -> None:
+    """The put may not know whether a write has built on it. If it is acknowledged, the missed write is gone."""
+    if isinstance(answer, PutResult):
+        assert shown(cluster, read) != missed
+    else:
+        assert answer.kind == "unknown"
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_a_fast_clock_and_a_later_write_do_not_hide_a_missed_large_set(conflicts: str) -> None:
+    missed = adding("SADD", "m", 200)
+    cluster, answer = overtaken_put(conflicts, missed, "KV.GET @; SADD @ later", delete=True, skew_ms=5_000)
+    assert isinstance(answer, PutResult) and shown(cluster, "SCARD @") <= 1
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_nor_does_a_replica_that_has_forgotten_what_came_first(conflicts: str) -> None:
+    cluster, answer = overtaken_put(conflicts, "SADD @ a", "KV.GET @", delete=True, skew_ms=5_000, forgets=True)
+    assert_is_not_acknowledged_beside(cluster, answer, "SISMEMBER @ a", 1)
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("forgets", [False, True])
+@pytest.mark.parametrize("delete", [False, True])
+def test_an_increment_after_a_put_that_has_missed_nothing_stays(conflicts: str, forgets: bool, delete: bool) -> None:
+    cluster, answer = overtaken_put(conflicts, "GET @", "INCR @", delete, forgets=forgets)
+    assert answer.kind == "unknown" if forgets else isinstance(answer, PutResult)
+    assert shown(cluster, "GET @") == (b"1" if delete else b"101")
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_a_replica_learns_of_the_put_in_the_second_round_of_its_own_increment(conflicts: str) -> None:
+    cluster, answers = SlowLinks(conflicts), []
+    first, second, third = cluster.first, cluster.second, third_of(cluster)
+    cluster.held = {(first, third): [], (second, third): [], (third, first): []}
+    cluster.ports[first].skew_ms = 5_000
+    cluster.call(first, on_key(0, "INCRBY @ 5; wait 3"))
+    cluster.nodes[third].put(PutRequest(b"b", b"{k}0", b"100"), answers.append)
+    cluster.world.run(3)
+    cluster.call(first, on_key(0, "INCR @; wait 3"))
+    assert cluster.counter("cell_writes_in_two_rounds") == 1
+    cluster.held[first, third].clear()
+    cluster.release(first, third)
+    cluster.release(third, first)
+    cluster.world.run(20)
+    cluster.held = {}
+    cluster.world.run(5_000)
+    assert_is_not_acknowledged_beside(cluster, answers[0], "GET @", b"106")
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_a_fallback_learns_of_the_put_from_a_hint(conflicts: str) -> None:
+    cluster, answers = SlowLinks(conflicts), []
+    first, third, fallback = cluster.first, third_of(cluster), cluster.fallback
+    cluster.kill(cluster.second)
+    cluster.world.run(3_000)
+    cluster.call(first, on_key(0, "INCRBY @ 0; wait 3"))  # The next increment needs no read.
+    cluster.held = {(first, third): [], (third, fallback): [], (fallback, third): []}
+    cluster.ports[first].skew_ms = 5_000
+    assert cluster.call(first, on_key(0, "INCRBY @ 5")) == 5
+    cluster.nodes[third].put(PutRequest(b"b", b"{k}0", b"100", operation=7), answers.append)
+    cluster.world.run(3)
+    cluster.call(first, on_key(0, "INCR @; wait 3"))
+    cluster.held[fallback, third].clear()
+    cluster.release(fallback, third)
+    cluster.release(third, fallback)
+    cluster.world.run(20)
+    cluster.held = {}
+    cluster.come_back(cluster.second)
+    cluster.world.run(5_000)
+    assert_is_not_acknowledged_beside(cluster, answers[0], "GET @", b"106")

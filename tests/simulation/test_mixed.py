@@ -152,6 +152,7 @@ def test_every_planted_bug_of_the_data_model_has_a_seed() -> None:
     # See `STORIES` in `test_mutants`.
     by_scenario |= {"a-dropped-lifetime-beats-a-later-one", "a-take-in-doubt-ignores-receipts"}
     by_scenario |= {"a-drain-hides-concurrent-increments", "a-context-outlives-its-register"}
+    by_scenario |= {"an-overtaken-put-leaves-older-cells"}
     assert {*CAUGHT_BY, *by_scenario} == {name for name, one in mutants().items() if one.options.workload == "mixed"}
 
 

@@ -31,6 +31,7 @@ from tests.regressions import test_first_attempt_comes_to_light as first_attempt
 from tests.regressions import test_plain_puts_pile_up as plain_puts
 from tests.regressions import test_reads_on_the_old_ring_miss_writes_on_the_new as old_ring
 from tests.regressions import test_refilled_disk_missed_writes as refilled_disk
+from tests.regressions import test_repair_overtakes_a_put as overtaken
 from tests.regressions import test_restored_voter_votes_again as restored_voter
 from tests.regressions import test_write_ends_on_one_replica as one_replica
 from tests.simulation.test_scenarios import dots_reused_when_killed_in_the_midst_of_a_put
@@ -86,6 +87,9 @@ STORIES: dict[str, Callable[[], None]] = {
     "a-drain-hides-concurrent-increments": lambda: drains.test_between_healthy_regions(drains.CREATIONS[0]),
     "a-context-outlives-its-register": lambda: contexts.test_a_registers_context_is_refused_once_the_key_has_changed(
         "lww", "KV.DEL @ CTX {}", "sketch"
+    ),
+    "an-overtaken-put-leaves-older-cells": lambda: overtaken.test_it_replaces_what_was_acknowledged_before(
+        "siblings", "INCRBY @ 5", False
     ),
     "a-take-in-doubt-ignores-receipts": lambda: test_doubts.test_receipts_survive_restarts("SPOP @", None),
     "read-repair-drops-tombstones": test_node.test_read_repair_brings_a_delete_as_well,

@@ -37,6 +37,10 @@ One second round is enough. What W nodes did not hold in the first was not ackno
 up later is concurrent with it, and stands beside it or wins by time as such. For the same reason nothing is done about
 a `Contested` that comes after the client's answer: what it tells of may be younger than that.
 
+A replica may hear of the put from others first, and hold cells beside it when the put itself arrives. It leaves them
+out of its answer only if the coordinator knew everything that the replica knew before it heard of the put
+(`node.storage.arrivals`).
+
 A write of cells that has not read first asks as well. A node that knows anything which the coordinator does not
 answers with the record that it held before. The second round is another one then: `node.serving.cell_operation`.
 
@@ -63,22 +67,22 @@ from quorate.core.causality.dotted_version_vectors import (
     name_of_put,
     winner,
 )
-from quorate.core.causality.version_vectors import covers
-from quorate.core.cells import has_names, latest_time, lifetime_cells, value_cells
+from quorate.core.causality.version_vectors import covers, descends
+from quorate.core.cells import has_names, latest_time
 from quorate.core.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
-from quorate.core.record import Cell, Context, Dot, Record, Sibling, VersionVector
-from quorate.core.record_types import CONTEXT_MARKS_MAX, LIFETIME_CHANGED, TOMBSTONE, Lifetime
-from quorate.core.sums import is_run, marks_for, marks_in, run_of
+from quorate.core.record import Context, Record, Sibling, VersionVector
+from quorate.core.record_types import CONTEXT_MARKS_MAX, LIFETIME_CHANGED, TOMBSTONE
+from quorate.core.sums import marks_for, marks_in
 
 
-def beside(own: Sibling, record: Record, last_write_wins: bool, known: VersionVector) -> Context | None:
+def beside(own: Sibling, record: Record, last_write_wins: bool, cells_follow: bool) -> Context | None:
     """What stands in `record` beside `own`, the event of a put that was to replace everything, or has beaten it there.
 
-    None: nothing does, or (where siblings are kept) a writer that has seen `own` has replaced it already. `known`: by
-    the sender before the write came. If that has `own`, cells that began with it are from writers that had seen it.
+    None: nothing does, or (where siblings are kept) a writer that has seen `own` has replaced it already.
+    `cells_follow`: the cells came after `own`, and are not for it to replace.
     """
     others = [sibling for sibling in record.siblings if sibling.dot != own.dot]
-    if not others and own in record.siblings and covers(known, *own.dot) and _cells_follow(own, record):
+    if not others and own in record.siblings and cells_follow:
         return None
     if not (others or has_names(record.cells)) or (len(others) == len(record.siblings) and not last_write_wins):
         return None
@@ -90,64 +94,51 @@ def beside(own: Sibling, record: Record, last_write_wins: bool, known: VersionVe
     return Context(record.clock, time, 0, latest_of(tuple(ended)), tuple(marks[:CONTEXT_MARKS_MAX]))
 
 
-def _cells_follow(own: Sibling, record: Record) -> bool:
-    """False if the generation of the cells has another beginning than `own`: the put may have missed them."""
-    for cell in lifetime_cells(record.cells) if has_names(record.cells) else ():
-        claim = cell.value
-        if isinstance(claim, Lifetime) and (
-            claim.since < own.time if own.kind == TOMBSTONE else claim.since != own.time
-        ):
-            return False
-    return True
-
-
-def arrives_beside_cells(held: Record, merged: Record) -> list[Dot]:
-    """The new siblings in `merged`, if cells that were `held` stay beside them.
-
-    Their puts may still arrive themselves. Under skewed clocks, no time then shows that those cells came first.
-    """
-    new = [one.dot for one in merged.siblings if not covers(held.clock, *one.dot)]
-    if not new or not has_names(held.cells):
-        return []
-    before = set(map(_identity, value_cells(held.cells)))
-    return new if any(_identity(cell) in before for cell in value_cells(merged.cells)) else []
-
-
-def _identity(cell: Cell) -> tuple[bytes, int, int]:
-    """It stays the same while a sum grows."""
-    return run_of(cell) if is_run(cell) else (cell.name, *cell.dot)
-
-
 Told = tuple[Context, bytes]
 """`Contested.others` and `.held`."""
 
 
 def told(
-    flags: int, own: Record, merged: Record, body: bytes, last_write_wins: bool, held: Record, had_cells: bool = False
+    flags: int,
+    own: Record,
+    merged: Record,
+    body: bytes,
+    last_write_wins: bool,
+    held: Record,
+    known_before: VersionVector | None = None,
 ) -> Told | None:
     """What the writer of `own` has to hear from a node that has made `merged` of it and the record `held`, if anything.
 
-    `flags`: of the write. `body`: `held`, encoded. `had_cells`: the put has come before (`arrives_beside_cells`).
+    `flags`: of the write. `body`: `held`, encoded. `known_before`: the node's clock when it first heard of the put, or
+    None if it cannot tell.
     """
     if flags & FLAG_CHANGES_CELLS:
         return None if merged is own and not _drops_a_lifetime(own, held) else (context_of(merged), body)
+    if len(own.siblings) != 1:
+        return None
     if flags & FLAG_KEEPS_CELLS:
         merged = Record(before_each(merged.cells, merged.clock), merged.siblings)
-    known = {} if had_cells else held.clock
-    others = beside(own.siblings[0], merged, last_write_wins, known) if len(own.siblings) == 1 else None
+    put = own.siblings[0]
+    is_overtaken = covers(held.clock, *put.dot)
+    cells_follow = is_overtaken and known_before is not None and descends(own.clock, known_before)
+    others = beside(put, merged, last_write_wins, cells_follow)
     if others is None:
         return None
-    if has_names(merged.cells) and (name := _built_on(own.siblings[0], held)):
-        others = replace(others, ended=latest_of((*others.ended, name)))
+    if has_names(merged.cells) and _may_be_built_on(put, held, has_missed=known_before is not None):
+        others = replace(others, ended=latest_of((*others.ended, name_of_put(put))))
     return others, b""
 
 
-def _built_on(own: Sibling, held: Record) -> int:
-    """The name of the put `own`, if the cells in `held` may have been added to its value; otherwise 0."""
+def _may_be_built_on(own: Sibling, held: Record, has_missed: bool) -> bool:
+    """True if cells in `held` may have been written after the put `own` took effect, so that it must not remove them.
+
+    A delete that `has_missed` cells has not taken effect yet.
+    """
     if has_operation(held, own.operation) is not None:
-        return own.operation
-    is_shown = own.kind != TOMBSTONE and bool(held.siblings) and winner(held.siblings).dot == own.dot
-    return name_of_put(own) if is_shown and latest_time(held.cells) > own.time else 0
+        return True
+    if not held.siblings or winner(held.siblings).dot != own.dot or (own.kind == TOMBSTONE and has_missed):
+        return False
+    return latest_time(held.cells) > own.time
 
 
 def _drops_a_lifetime(own: Record, held: Record) -> bool:

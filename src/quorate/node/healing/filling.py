@@ -100,6 +100,7 @@ class Filling:
         """Ask a peer once more what there is to be had from it."""
         self.wake: Callable[[], None] = lambda: None
         """Have anti-entropy begin its next exchange without waiting for its interval."""
+        storage.records.arrivals.may_lack_writes = self.may_lack_writes
 
     def restore(self) -> None:
         """At start: begin if the store is new, was set back, or may lack writes; go on if a former incarnation did not

@@ -426,6 +426,8 @@ class NewVersions:
         if self._view.level >= NAMED_PUTS_LEVEL and (own.operation or own.kind != TOMBSTONE):
             own = replace(own, operation=name_of_put(own))
             is_taken = _is_named(own, here, told)
+        elif own.kind == TOMBSTONE:
+            is_taken = name_of_put(own) in told.ended
         if is_taken and event is not None:
             raise CallerError(_TAKEN)
         if event is not None:

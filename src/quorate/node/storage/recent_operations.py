@@ -31,7 +31,7 @@ from quorate.core.causality.version_vectors import BLOCK, end_of_block
 from quorate.core.limits import REGISTER_OPERATIONS_MAX
 from quorate.core.operations import AGE_ASSUMED, age_of, shows
 from quorate.core.ports import Clock
-from quorate.core.record import LIFETIME_CHANGED, TOMBSTONE, Dot, Record, Sibling, VersionVector
+from quorate.core.record import LIFETIME_CHANGED, TOMBSTONE, Record, Sibling, VersionVector
 from quorate.core.store import FIRST_ATTEMPT, PutRequest
 
 GENERATION_ENTRIES_MAX: Final = 32_768
@@ -114,14 +114,6 @@ class RecentOperations:
         self.note_siblings(key, theirs)
         if _hides_writes(theirs, known):
             self._note_gap(key)
-
-    def note_beside_cells(self, key: bytes, dots: list[Dot]) -> None:
-        """These writes have arrived after cells that stay beside them (`core.quorum.second_round`)."""
-        for dot in dots:
-            self._remember(key, _name_beside_cells(dot), _UNLISTED)
-
-    def came_beside_cells(self, key: bytes, put: Record) -> bool:
-        return len(put.siblings) == 1 and self._value_digest(key, _name_beside_cells(put.siblings[0].dot)) != 0
 
     def note_register(self, key: bytes, listed: tuple[int, ...], record: Record, operations: tuple[int, ...]) -> None:
         """The register `record`, which lists `operations`, follows one that `listed` others."""
@@ -228,10 +220,6 @@ class RecentOperations:
 def _name_of(origin: Origin) -> int:
     """Stands in place of an operation id."""
     return _hash(repr(origin).encode())
-
-
-def _name_beside_cells(dot: Dot) -> int:
-    return _hash(b"beside cells %d:%d" % dot)
 
 
 def _digest(value: bytes, delete: bool) -> int:

@@ -28,8 +28,9 @@ from quorate.core.pages.contests import contest_if_paged
 from quorate.core.pages.layout import is_paged
 from quorate.core.ports import Clock
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
-from quorate.core.quorum.second_round import arrives_beside_cells, told
-from quorate.core.record import Record, encode_record, record_of_peer
+from quorate.core.quorum.second_round import told
+from quorate.core.record import Record, VersionVector, encode_record, record_of_peer
+from quorate.node.storage.arrivals import NOTHING_KNOWN, Arrivals
 from quorate.node.storage.commit_queue import CommitQueue
 from quorate.node.storage.decoded_records import DecodedRecords
 from quorate.node.storage.pages import PageStore
@@ -56,6 +57,7 @@ class RecordStore:
         "_count",
         "_hybrid_clock",
         "_trees",
+        "arrivals",
         "damage",
         "decoded",
         "pages",
@@ -76,6 +78,7 @@ class RecordStore:
     ) -> None:
         self.pages = pages
         self.recent = recent
+        self.arrivals = Arrivals()
         self.damage = StoreDamage()
         self._commits = commits
         self.decoded = DecodedRecords()
@@ -234,7 +237,7 @@ class RecordStore:
             self.write(key, body, stored[1] if stored is not None else 0, synced, callback, argument, previous_digest)
             return
         if stored is None:
-            self.recent.note_merged(key, {}, theirs or record_of_peer(body))
+            self._note_merged(key, NOTHING_KNOWN, theirs or record_of_peer(body))
             self.write(key, body, 0, synced, callback, argument, ABSENT_DIGEST)
             return
         if may_wait and theirs is not None and theirs.cells:
@@ -271,18 +274,16 @@ class RecordStore:
             self._commits.wait(synced, callback, argument)
             return
         mine = self._readable(key, mine_body)
-        self.recent.note_merged(key, {} if mine is None else mine.clock, theirs)
+        self._note_merged(key, NOTHING_KNOWN if mine is None else mine.clock, theirs)
         if mine is None:
             self.write(key, body, 0, synced, callback, argument, replaced)
             return
         merged = self.pages.synced(key, mine, theirs) if mine.cells or theirs.cells else sync(mine, theirs)
         if last_write_wins:
             merged = resolve_last_write_wins(merged, self.recent.level())
-        if mine.cells and merged.siblings:
-            self.recent.note_beside_cells(key, arrives_beside_cells(mine, merged))
         if contested is not None:
-            had_cells = bool(mine.cells) and self.recent.came_beside_cells(key, theirs)
-            found = told(flags, theirs, merged, mine_body, last_write_wins, mine, had_cells)
+            known_before = self.arrivals.known_before(key, theirs) if mine.cells else None
+            found = told(flags, theirs, merged, mine_body, last_write_wins, mine, known_before)
             if found is not None:
                 callback, argument = contested, (argument, contest_if_paged(key, merged, flags, found))
         if merged is mine:
@@ -297,6 +298,10 @@ class RecordStore:
             marker = 0
         merged_body = body if merged is theirs else encode_record(merged)
         self.write(key, merged_body, marker, synced, callback, argument, replaced)
+
+    def _note_merged(self, key: bytes, known: VersionVector, theirs: Record) -> None:
+        self.recent.note_merged(key, known, theirs)
+        self.arrivals.note(key, known, theirs)
 
     def remove(self, key: bytes, digest: int, callback: CommitCallback, argument: Any) -> bool:
         """Remove the stored record if it is whole and exactly the one with `digest`; `callback(argument, durable)`.

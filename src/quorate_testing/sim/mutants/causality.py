@@ -154,7 +154,7 @@ def the_wall_clock_overrules_causality(patches: Patches) -> None:
 
 @mutant("Replicas do not report values that a put should have replaced.", ("O",))
 def what_a_put_has_not_replaced_is_not_reported(patches: Patches) -> None:
-    patches.replace(second_round, "beside", lambda own, record, last_write_wins, known: None)
+    patches.replace(second_round, "beside", lambda own, record, last_write_wins, cells_follow: None)
 
 
 @mutant(

@@ -22,6 +22,7 @@ from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.listing import Listing
 from quorate.node.serving.moved_copies import MovedCopy
 from quorate.node.storage import new_versions
+from quorate.node.storage.arrivals import Arrivals
 from quorate.node.storage.pages import PageStore
 from quorate.node.storage.recent_operations import RecentOperations
 from quorate_testing.sim.faults import KINDS
@@ -180,6 +181,17 @@ def a_conversion_has_no_plan(patches: Patches) -> None:
 )
 def a_context_outlives_its_register(patches: Patches) -> None:
     patches.replace(new_versions, "misses_register_write", lambda record, seen: False)
+
+
+@mutant(
+    "A replica that has heard of a put from others takes all cells beside it for later writes.",
+    ("model",),
+    SimOptions(workload="mixed"),
+    "only this workload checks puts over cells against a model",
+    unseen_because="repair must overtake a put whose coordinator has missed a write; a scenario covers it",
+)
+def an_overtaken_put_leaves_older_cells(patches: Patches) -> None:
+    patches.replace(Arrivals, "known_before", lambda self, key, put: {})
 
 
 @_of_model("A region decides its buckets while it is still joining.", "string", "none", "regions", "lost region")

@@ -1,0 +1,47 @@
+"""What this node knew of a key when it first heard of a put from someone other than the put's coordinator.
+
+Repair, or an increment that has read the put, can overtake it. When the put itself arrives, the record does not show
+whether its cells came before it or after it, and under skewed clocks their times do not either. The earlier clock does
+(`core.quorum.second_round`).
+
+Nothing rests on this memory being complete. Without an entry, the replica reports the cells to the coordinator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.core.limits import ARRIVALS_MAX
+from quorate.core.record import Record, VersionVector
+
+NOTHING_KNOWN: Final[VersionVector] = {}
+
+
+class Arrivals:
+    """Two generations of bounded size, in memory."""
+
+    __slots__ = ("_clocks", "_older_clocks", "may_lack_writes")
+
+    def __init__(self) -> None:
+        self._clocks: dict[tuple[bytes, int, int], VersionVector] = {}
+        """Storage key and dot → the key's clock before that event arrived."""
+        self._older_clocks: dict[tuple[bytes, int, int], VersionVector] = {}
+        self.may_lack_writes: Callable[[bytes], bool] = lambda key: False
+        """True while this node's copy of the key is being filled: older cells may then arrive after a put."""
+
+    def note(self, key: bytes, known: VersionVector, theirs: Record) -> None:
+        """This node merges `theirs` into a record with the clock `known`."""
+        for sibling in theirs.siblings:
+            actor, counter = sibling.actor, sibling.counter
+            if known.get(actor, 0) < counter and not self.may_lack_writes(key):
+                if len(self._clocks) >= ARRIVALS_MAX:
+                    self._older_clocks, self._clocks = self._clocks, {}
+                self._clocks[key, actor, counter] = known
+
+    def known_before(self, key: bytes, put: Record) -> VersionVector | None:
+        """The clock before the only sibling of `put` arrived. None: this node cannot tell."""
+        if len(put.siblings) != 1:
+            return None
+        name = (key, put.siblings[0].actor, put.siblings[0].counter)
+        return self._clocks.get(name, self._older_clocks.get(name))
