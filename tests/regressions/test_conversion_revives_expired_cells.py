@@ -5,6 +5,7 @@ So did a restore into another kind of bucket.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import pytest
@@ -233,3 +234,25 @@ def test_a_merge_leaves_out_expired_increments_beside_those_of_another_cluster()
     restore(target, target.first, [(b"b", b"{k}0", encode_record(other))])
     MembershipCluster.call(target, lambda reply: target.nodes[target.first].restore(backup, reply, Source.WRITABLE))
     assert shown(target, "GET @") == b"1005"
+
+
+@pytest.mark.parametrize("members", [3, 200])
+def test_nor_does_a_merge_into_a_cluster_in_which_they_have_expired_too(members: int) -> None:
+    source, target = Cluster(), Cluster("conflicts=lww")
+    one, other, third = source.preference_list(b"{k}")[0]
+    for node in (one, other):
+        for peer in set(source.nodes) - {node}:
+            source.cut(node, peer)
+    source.world.run(2_000)
+    source.put(one, b"{k}0", b"100", w=1, ttl_ms=2_000)
+    source.call(third, on_key(0, f"{adding('SADD', 'old', members)}; wait 2500"))
+    target.world.run(25_000)
+    for source.first in (one, third):
+        MembershipCluster.call(target, partial(target.nodes[target.first].restore, backup_of(source)))
+    source.put(other, b"{k}0", b"1000", w=1)
+    source.call(third, on_key(0, "wait 10; SADD @ new"))
+    source.heal()
+    source.world.run(8_000)
+    assert shown(target, "EXISTS @") == 0
+    restore(target, target.first, backup_of(source), Source.WRITABLE)
+    assert shown(target, "SMEMBERS @") == shown(source, "SMEMBERS @") == [b"new"]
