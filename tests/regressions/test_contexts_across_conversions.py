@@ -103,19 +103,44 @@ def test_so_is_a_context_from_before_the_key_was_a_register(conflicts: str, kind
 
 @MODES
 @pytest.mark.parametrize("kind", ["counter", "sketch", "rounded score"])
-@pytest.mark.parametrize("restarts", [False, True])
-def test_a_fallback_refuses_that_too(conflicts: str, kind: str, restarts: bool) -> None:
+@pytest.mark.parametrize("fault", ["", "kill", "wipe"])
+def test_a_fallback_refuses_that_too(conflicts: str, kind: str, fault: str) -> None:
     (before, after, read), cluster = REWRITES[kind], Cluster(f"conflicts={conflicts}")
     context = context_after(cluster, before)
     convert(cluster, "none")
     call(cluster, after)
     convert(cluster, conflicts)
     value = shown(cluster, read)
-    if restarts:
-        cluster.kill(cluster.fallback)
+    if fault:
+        getattr(cluster, fault)(cluster.fallback)
         cluster.come_back(cluster.fallback)
+        cluster.world.run(15_000)
     assert str(at_lone_fallback(cluster, f"KV.DEL @ CTX {context} W 1")).startswith("UNAVAILABLE")
     assert shown(cluster, read) == value
+
+
+@MODES
+def test_so_does_a_replica_with_a_new_disk(conflicts: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    context = context_after(cluster, "INCRBY @ 5")
+    convert(cluster, "none")
+    call(cluster, "INCRBY @ 3")
+    convert(cluster, conflicts)
+    cluster.wipe(cluster.second)
+    cluster.come_back(cluster.second)
+    cluster.run_until(lambda: cluster.nodes[cluster.second].view.serves, "it serves", step_ms=1)
+    assert cluster.bodies(b"{k}0")[cluster.second - 1] is None
+    assert isinstance(call(cluster, f"KV.PUT @ 5 CTX {context}", cluster.second), Exception)
+    cluster.world.run(20_000)
+    assert shown(cluster, "GET @") == b"8"
+
+
+def test_a_new_bucket_of_registers_changes_nothing_for_a_fallback() -> None:
+    cluster = Cluster()
+    context = context_after(cluster, "INCRBY @ 5")
+    call(cluster, "KV.BUCKET locks conflicts=none; wait 1000; INCRBY @ 3")
+    assert not isinstance(at_lone_fallback(cluster, f"KV.DEL @ CTX {context} W 1"), Exception)
+    assert shown(cluster, "GET @") == b"3"
 
 
 @MODES

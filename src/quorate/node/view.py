@@ -215,6 +215,8 @@ class ClusterView:
         """No transaction needs a register that was dropped up to this ring version (`healing.dropped_buckets`)."""
         self.conflicts_version = 0
         """The latest ring version in which this node has seen a bucket enter or leave `conflicts=none`."""
+        self.left_none_version = 0
+        """The same of a bucket that has left it."""
         self.moved_version = 0
         """The latest ring version in which this node has seen keys change their replicas."""
         self._kinds: dict[bytes, bool] = {}
@@ -293,6 +295,9 @@ class ClusterView:
         usual = self._default_view.serialised
         kinds = {name: view.serialised for name, view in self._views.items() if view.serialised != usual}
         kinds[DEFAULTS] = usual
+        before = self._kinds
+        if before and any(before.get(name, before[DEFAULTS]) > kinds.get(name, usual) for name in (*before, *kinds)):
+            self.left_none_version = self.version
         if self.converting is not None or kinds != self._kinds:
             self.conflicts_version, self._kinds = self.version, kinds
 

@@ -119,7 +119,7 @@ class RingKeeper:
         self._present = saved.ring
         """What the view shows."""
         self.view = ClusterView(ports.number, of_value(saved.ring))
-        self.converted_ms = ports.clock.wall_ms() if saved.ring.version > 1 else 0
+        self.left_none_ms = ports.clock.wall_ms() if saved.ring.version > 1 or saved.wiped else 0
         """No bucket has left `conflicts=none` after this Unix time; 0: never. The ring does not tell, so after a start
         this is the time of the start."""
         self.view.awaits_members = is_suspected and hosts_of(self.view.ring.members) == 1
@@ -225,8 +225,8 @@ class RingKeeper:
         before, self._present = self._present, ring
         metadata = of_value(ring)
         view.take_over(metadata)
-        if view.conflicts_version == view.version:
-            self.converted_ms = self._ports.clock.wall_ms()
+        if view.left_none_version == view.version:
+            self.left_none_ms = self._ports.clock.wall_ms()
         log.info("now using ring version %d", ring.version)
         self.on_adopted()
         waiting, self._waiting = self._waiting, []

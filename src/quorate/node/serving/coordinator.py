@@ -509,7 +509,9 @@ class Coordinator:
         elif changes or bucket.serialised:
             self.queues.do(key, request, w, timeout_ms, reply)
         elif (
-            (request.repeated or _may_lack_parts(request)) and not caught_up and repeats.needs_read(request, placement)
+            (request.repeated or _may_lack_parts(request))
+            and not caught_up
+            and repeats.needs_read(self, placement, key, request)
         ):
             then = partial(self._put_caught_up, request, reply)
             repeat_reads.catch_up(self, bucket, placement, key, request, timeout_ms, then)
@@ -544,7 +546,7 @@ class Coordinator:
                 return
             earlier = repeats.judge(self, placement, key, found, request, timeout_ms) if request.operation else None
             if earlier is None and first is None and request.context is not None:
-                earlier = repeats.lacks_version(self, placement, found[0], request)
+                earlier = repeats.lacks_version(self, placement, key, found[0], request)
             if earlier is not None and isinstance(earlier, Failure):
                 reply(self.load.put_failed(earlier))
                 return

@@ -22,7 +22,7 @@ from quorate.core.causality.unread import context_after_put
 from quorate.core.causality.version_vectors import descends
 from quorate.core.causality.write_rules import EXPIRED_KEPT_MS
 from quorate.core.cells import has_names
-from quorate.core.keyspace import key_hash
+from quorate.core.keyspace import key_hash, split_storage_key
 from quorate.core.messages import NO_PREVIOUS
 from quorate.core.operations import AGE_ASSUMED, FORGOTTEN, age_of, done_before, shows
 from quorate.core.pages.puts import unread
@@ -44,15 +44,17 @@ _CALL_MS_MIN: Final = 2_000
 """A retry counts as part of the first attempt's call for this long, or for twice its own time limit."""
 
 
-def needs_read(request: PutRequest, placement: Placement) -> bool:
+def needs_read(coordinator: Coordinator, placement: Placement, key: bytes, request: PutRequest) -> bool:
     """True if this node must read the others first (`repeat_reads`): to judge a repeat, or to find the totals of
     counters or the retries that the context lacks, or the expired values that it spares."""
     if not placement.coordinates:
         return False
     context = request.context
-    if context is not None and (PARTIAL in context.marks or needs_version(context)):
+    if context is None or is_repeat(request):
+        return is_repeat(request)
+    if PARTIAL in context.marks or needs_version(context):
         return True
-    return is_repeat(request)
+    return _may_miss_a_register(coordinator, placement, key, context)
 
 
 def needs_version(context: Context) -> bool:
@@ -100,11 +102,11 @@ def judge(
 
 
 def lacks_version(
-    coordinator: Coordinator, placement: Placement, record: Record | None, request: PutRequest
+    coordinator: Coordinator, placement: Placement, key: bytes, record: Record | None, request: PutRequest
 ) -> Failure | None:
     """The refusal of a put that must build on the version that was read, if its coordinator does not hold that."""
     context = request.context
-    if context is None or not (needs_version(context) or _may_miss_a_register(coordinator, placement, context)):
+    if context is None or not (needs_version(context) or _may_miss_a_register(coordinator, placement, key, context)):
         return None
     if shows(record, request.operation) or (record and descends(record.clock, context.clock)):
         return None
@@ -114,15 +116,17 @@ def lacks_version(
     return Failure("unknown" if is_repeat(request) else "unavailable", _NOT_HELD)
 
 
-def _may_miss_a_register(coordinator: Coordinator, placement: Placement, context: Context) -> bool:
-    """True at a fallback, if the bucket may have had `conflicts=none` since the read of these totals.
+def _may_miss_a_register(coordinator: Coordinator, placement: Placement, key: bytes, context: Context) -> bool:
+    """True if the key may have been a register since these totals were read, and this node could not tell.
 
-    A register rewrites sums so that totals no longer fit, and only a replica sees that (`misses_register_write`).
+    A register rewrites sums so that totals no longer fit. Only a filled replica sees that (`misses_register_write`).
     """
-    if placement.coordinates or not context.marks or PARTIAL in context.marks:
+    if not context.marks or PARTIAL in context.marks:
+        return False
+    if placement.coordinates and split_storage_key(key)[0] not in coordinator.filling.partitions:
         return False
     written_ms = (context.time >> LOGICAL_BITS) - coordinator.ports.options.clock_skew_max_ms
-    return 0 < coordinator.rings.converted_ms >= written_ms
+    return 0 < coordinator.rings.left_none_ms >= written_ms
 
 
 def _stands_beside_cells(record: Record, request: PutRequest) -> bool:
