@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.core.messages import Message
 from quorate.core.store import Failure, PutRequest, PutResult
 from quorate.node.storage.arrivals import Arrivals
@@ -16,9 +17,9 @@ from tests.unit.node.serving.test_kept_lifetimes import Cluster, on_key
 class SlowLinks(Cluster):
     """Messages on the links in `held` wait there."""
 
-    def __init__(self, conflicts: str) -> None:
+    def __init__(self, conflicts: str, level: int = FEATURE_LEVEL_MAX) -> None:
         self.held: dict[tuple[int, int], list[Message]] = {}
-        super().__init__(f"conflicts={conflicts}")
+        super().__init__(f"conflicts={conflicts}", level=level)
 
     def transmit(self, sender: int, target: int, message: Message) -> None:
         if (sender, target) in self.held:
@@ -63,10 +64,10 @@ def test_it_replaces_what_was_acknowledged_before(conflicts: str, missed: str, d
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("missed", ["INCRBY @ 5", "SADD @ a", adding("SADD", "m", 200)], ids=["sum", "set", "large"])
-def test_so_does_a_delete_if_the_missed_write_had_a_fast_clock(conflicts: str, missed: str) -> None:
-    cluster, answer = overtaken_put(conflicts, missed, "KV.GET @", delete=True, skew_ms=5_000)
-    assert isinstance(answer, PutResult)
-    assert shown(cluster, "EXISTS @") == 0
+@pytest.mark.parametrize("forgets", [False, True])
+def test_a_missed_write_with_a_fast_clock_may_be_a_later_one(conflicts: str, missed: str, forgets: bool) -> None:
+    _, answer = overtaken_put(conflicts, missed, "KV.GET @", delete=True, skew_ms=5_000, forgets=forgets)
+    assert isinstance(answer, Failure) and answer.kind == "unknown"
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
@@ -81,27 +82,6 @@ def test_increments_that_build_on_the_put_alone_stay(conflicts: str) -> None:
     cluster, answer = overtaken_put(conflicts, "SET @ 5", "INCR @")
     assert isinstance(answer, PutResult) or answer.kind == "unknown"
     assert shown(cluster, "GET @") == b"101"
-
-
-def assert_is_not_acknowledged_beside(cluster: Cluster, answer, read: str, missed) -> None:
-    """The put may not know whether a write has built on it. If it is acknowledged, the missed write is gone."""
-    if isinstance(answer, PutResult):
-        assert shown(cluster, read) != missed
-    else:
-        assert answer.kind == "unknown"
-
-
-@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_a_fast_clock_and_a_later_write_do_not_hide_a_missed_large_set(conflicts: str) -> None:
-    missed = adding("SADD", "m", 200)
-    cluster, answer = overtaken_put(conflicts, missed, "KV.GET @; SADD @ later", delete=True, skew_ms=5_000)
-    assert isinstance(answer, PutResult) and shown(cluster, "SCARD @") <= 1
-
-
-@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_nor_does_a_replica_that_has_forgotten_what_came_first(conflicts: str) -> None:
-    cluster, answer = overtaken_put(conflicts, "SADD @ a", "KV.GET @", delete=True, skew_ms=5_000, forgets=True)
-    assert_is_not_acknowledged_beside(cluster, answer, "SISMEMBER @ a", 1)
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
@@ -130,7 +110,8 @@ def test_a_replica_learns_of_the_put_in_the_second_round_of_its_own_increment(co
     cluster.world.run(20)
     cluster.held = {}
     cluster.world.run(5_000)
-    assert_is_not_acknowledged_beside(cluster, answers[0], "GET @", b"106")
+    assert isinstance(answers[0], Failure) and answers[0].kind == "unknown"
+    assert shown(cluster, "GET @") == b"106"
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
@@ -153,4 +134,46 @@ def test_a_fallback_learns_of_the_put_from_a_hint(conflicts: str) -> None:
     cluster.held = {}
     cluster.come_back(cluster.second)
     cluster.world.run(5_000)
-    assert_is_not_acknowledged_beside(cluster, answers[0], "GET @", b"106")
+    assert isinstance(answers[0], Failure) and answers[0].kind == "unknown"
+    assert shown(cluster, "GET @") == b"106"
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_a_delete_that_has_missed_only_strings_leaves_a_later_increment(conflicts: str) -> None:
+    cluster, _ = overtaken_put(conflicts, "SET @ 5; DEL @", "KV.GET @; INCR @", delete=True)
+    assert shown(cluster, "GET @") == b"1"
+
+
+@pytest.mark.parametrize("level", [1, 2, FEATURE_LEVEL_MAX])
+def test_an_increment_that_has_read_the_put_stays_at_every_level(level: int) -> None:
+    cluster, answers = SlowLinks("siblings", level), []
+    first, third, fallback = cluster.first, third_of(cluster), cluster.fallback
+    cluster.kill(cluster.second)
+    cluster.world.run(3_000)
+    cluster.held = {(third, fallback): [], (first, third): []}
+    cluster.nodes[third].put(PutRequest(b"b", b"{k}0", b"100"), answers.append)
+    cluster.world.run(3)
+    assert cluster.call(first, on_key(0, "INCR @")) == 101
+    cluster.release(third, fallback)
+    cluster.world.run(5)
+    cluster.release(first, third)
+    cluster.come_back(cluster.second)
+    cluster.world.run(5_000)
+    assert shown(cluster, "GET @") == b"101"
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("missed", ["INCRBY @ 5", "SADD @ a"])
+def test_a_delete_of_its_value_overtakes_the_put_and_leaves_older_cells(conflicts: str, missed: str) -> None:
+    cluster, answers = SlowLinks(conflicts), []
+    first, second, third = cluster.first, cluster.second, third_of(cluster)
+    cluster.held = {link: [] for other in (first, second) for link in ((other, third), (third, other))}
+    cluster.call(first, on_key(0, f"{missed}; wait 3"))
+    cluster.nodes[third].put(PutRequest(b"b", b"{k}0", b"100"), answers.append)
+    context = cluster.call(third, on_key(0, "wait 3; KV.GET @ R 1"))[0].decode()
+    cluster.call(first, on_key(0, f"KV.DEL @ CTX {context}; wait 3"))
+    for other in (first, second):
+        del cluster.held[other, third]
+        cluster.release(third, other)
+    cluster.world.run(5_000)
+    assert isinstance(answers[0], Failure) and answers[0].kind == "unknown"

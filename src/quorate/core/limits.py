@@ -99,7 +99,7 @@ RETRIES_IN_CONTACT_MAX: Final = 2_048
 ENDED_CEILING: Final = 1 << 20
 """The lists of concurrent writes add up, so the format has room for those of all siblings."""
 ARRIVALS_MAX: Final = 4_096
-"""How many puts that came through other nodes a replica remembers at least (`node.storage.arrivals`)."""
+"""For how many newly merged values a replica remembers its earlier clock, at least (`node.storage.arrivals`)."""
 REGISTER_OPERATIONS_MAX: Final = 64
 """How many of its last writes a key of a `conflicts=none` bucket recognises when they are repeated."""
 

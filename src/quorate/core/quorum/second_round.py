@@ -64,7 +64,6 @@ from quorate.core.causality.dotted_version_vectors import (
     has_operation,
     latest_of,
     lists_as_ended,
-    name_of_put,
     winner,
 )
 from quorate.core.causality.version_vectors import covers, descends
@@ -78,13 +77,15 @@ from quorate.core.sums import marks_for, marks_in
 def beside(own: Sibling, record: Record, last_write_wins: bool, cells_follow: bool) -> Context | None:
     """What stands in `record` beside `own`, the event of a put that was to replace everything, or has beaten it there.
 
-    None: nothing does, or (where siblings are kept) a writer that has seen `own` has replaced it already.
-    `cells_follow`: the cells came after `own`, and are not for it to replace.
+    None: nothing does, or (where siblings are kept) a writer that has seen `own` has replaced it already,
+    and left no older cells. `cells_follow`: the cells came after `own`, and are not for it to replace.
     """
     others = [sibling for sibling in record.siblings if sibling.dot != own.dot]
     if not others and own in record.siblings and cells_follow:
         return None
-    if not (others or has_names(record.cells)) or (len(others) == len(record.siblings) and not last_write_wins):
+    has_cells = has_names(record.cells)
+    is_replaced = len(others) == len(record.siblings) and not last_write_wins
+    if not (others or has_cells) or (is_replaced and (cells_follow or not has_cells)):
         return None
     ended = [operation for sibling in others for operation in sibling.ended if operation != own.operation]
     if lists_as_ended(record, own.operation):
@@ -124,21 +125,17 @@ def told(
     others = beside(put, merged, last_write_wins, cells_follow)
     if others is None:
         return None
-    if has_names(merged.cells) and _may_be_built_on(put, held, has_missed=known_before is not None):
-        others = replace(others, ended=latest_of((*others.ended, name_of_put(put))))
+    if has_names(merged.cells) and _may_be_built_on(put, held):
+        # Coordinators of every release give up if they find the put's id here, even the 0 of a put without one.
+        others = replace(others, ended=latest_of((*others.ended, put.operation)))
     return others, b""
 
 
-def _may_be_built_on(own: Sibling, held: Record, has_missed: bool) -> bool:
-    """True if cells in `held` may have been written after the put `own` took effect, so that it must not remove them.
-
-    A delete that `has_missed` cells has not taken effect yet.
-    """
+def _may_be_built_on(own: Sibling, held: Record) -> bool:
+    """True if cells in `held` may have been written after the put `own` took effect, so it must not remove them."""
     if has_operation(held, own.operation) is not None:
         return True
-    if not held.siblings or winner(held.siblings).dot != own.dot or (own.kind == TOMBSTONE and has_missed):
-        return False
-    return latest_time(held.cells) > own.time
+    return bool(held.siblings) and winner(held.siblings).dot == own.dot and latest_time(held.cells) > own.time
 
 
 def _drops_a_lifetime(own: Record, held: Record) -> bool:

@@ -102,7 +102,7 @@ _CONVERTED: Final = (
     "increments could count twice; read the key again"
 )
 _NO_LOG: Final = "this HyperLogLog has grown too much since the read to remove only what was read; read the key again"
-_ENDED_MEANWHILE: Final = "another attempt at it has been replaced or deleted in the meantime"
+_ENDED_MEANWHILE: Final = "another client may have changed, replaced or deleted its value in the meantime"
 _TAKEN: Final = "another client has taken or changed its value in the meantime"
 
 
@@ -426,8 +426,6 @@ class NewVersions:
         if self._view.level >= NAMED_PUTS_LEVEL and (own.operation or own.kind != TOMBSTONE):
             own = replace(own, operation=name_of_put(own))
             is_taken = _is_named(own, here, told)
-        elif own.kind == TOMBSTONE:
-            is_taken = name_of_put(own) in told.ended
         if is_taken and event is not None:
             raise CallerError(_TAKEN)
         if event is not None:
