@@ -9,6 +9,9 @@ The reply to an assignment or DEL says whether it was the first. Clocks cannot t
 concurrent one. So only the key's first replica skips the read for these, and counts the other as earlier. Other
 coordinators read first, and keep their replies.
 
+A reset that has seen the first event may reach a replica before it does. The event then precedes that reset, and keeps
+its first reply. The outcome of an increment is unknown if the reset has also replaced other writes that were missed.
+
 A request that should have been refused, such as an increment of text, is stored by then, and a read may have seen it.
 So its outcome is unknown, and it loses to the write that it missed. A coordinator that may be stale reads first, so
 this takes a write that was missed without any sign of a failure.
@@ -26,7 +29,7 @@ from quorate.core.causality.actor import member_of
 from quorate.core.causality.cell_writes import CellWrite
 from quorate.core.causality.cells import differences, place_of
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, sync
-from quorate.core.causality.version_vectors import covers
+from quorate.core.causality.version_vectors import covers, writes_after
 from quorate.core.causality.write_rules import Rules
 from quorate.core.cells import EXPIRY, cells_of, cells_of_type, greatest_bytes, has_names, lifetime_cells, value_cells
 from quorate.core.changes import ADD, ADDED, ASSIGN, CLEAR, DELETE, RAISE, Change, Outcome, is_long
@@ -113,7 +116,10 @@ class FirstEvent:
         for place, changes in enumerate(requests):
             reply, first = replies[place], self.replies[place]
             assert isinstance(first, tuple), "a request that is refused waits for a read"
-            if isinstance(reply, tuple):
+            if resets := [record for record in held if self._is_replaced_in(record, changes)]:
+                is_exact = changes[0].action != ADD or not any(map(self._hides_writes, resets))
+                replies[place] = first if is_exact else None
+            elif isinstance(reply, tuple):
                 replies[place] = self._in_order(changes, first, reply, held, before)
                 # A DEL also removes what has arrived since its first event.
                 again = tuple([one for one in changes if one.name not in overtaken])
@@ -137,6 +143,23 @@ class FirstEvent:
         second.event.restarts_ttl = withdrawn < len(requests)
         second.changed = True
         return [None for _ in replies] if self._expired_wrongly(second, informed) else replies
+
+    def _is_replaced_in(self, record: Record, changes: tuple[Change, ...]) -> bool:
+        """True if a later write in `record` has removed all cells that the event wrote for `changes`."""
+        if not covers(record.clock, *self.dot):
+            return False
+        return all(
+            self._has_cell(self.sent, change.name) and not self._has_cell(record, change.name) for change in changes
+        )
+
+    def _has_cell(self, record: Record, name: bytes) -> bool:
+        return any(cell.dot == self.dot for cell in cells_of(record.cells, name))
+
+    def _hides_writes(self, record: Record) -> bool:
+        """True if `record` covers missed writes that it does not show. They may have come before the event."""
+        known = self.sent.clock
+        shown = {one.dot for one in record.siblings} | {cell.dot for cell in record.cells}
+        return writes_after(record.clock, known) > sum([not covers(known, *dot) for dot in shown])
 
     def _overtaken(self, second: CellWrite, requests: Sequence[tuple[Change, ...]]) -> set[bytes]:
         """The names whose new cells a later write has replaced or removed. They must not be assigned again."""

@@ -63,3 +63,11 @@ def join(left: VersionVector, right: VersionVector) -> VersionVector:
         if joined.get(actor, 0) < counter:
             joined[actor] = counter
     return joined
+
+
+def writes_after(clock: VersionVector, known: VersionVector) -> int:
+    """The number of writes that `clock` covers and `known` does not."""
+    writes = 0
+    for actor, counter in clock.items():
+        writes += max(0, end_of_block(counter) - end_of_block(known.get(actor, 0))) // BLOCK
+    return writes

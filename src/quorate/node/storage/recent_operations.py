@@ -27,7 +27,7 @@ from xxhash import xxh3_64_intdigest
 from quorate.core.causality.dotted_version_vectors import context_of, has_ended, is_derived
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.origins import STAMPS_LEVEL, Origin, origin_of
-from quorate.core.causality.version_vectors import BLOCK, end_of_block
+from quorate.core.causality.version_vectors import end_of_block, writes_after
 from quorate.core.limits import REGISTER_OPERATIONS_MAX
 from quorate.core.operations import AGE_ASSUMED, age_of, shows
 from quorate.core.ports import Clock
@@ -195,7 +195,7 @@ class RecentOperations:
             return False
         hides = len(operations) == REGISTER_OPERATIONS_MAX
         if hides and record is not None and request.context is not None and request.context.clock:
-            hides = _writes_after(record.clock, request.context.clock) > REGISTER_OPERATIONS_MAX
+            hides = writes_after(record.clock, request.context.clock) > REGISTER_OPERATIONS_MAX
         if self._value_digest(key, request.operation) > 0:
             return True
         return request.repeated and self._lacks_proof(key, record, request, waited_ms, hides)
@@ -226,24 +226,16 @@ def _digest(value: bytes, delete: bool) -> int:
     return _DELETE if delete else _hash(value)
 
 
-def _writes_after(clock: VersionVector, known: VersionVector) -> int:
-    """The number of writes that `clock` covers and `known` does not."""
-    writes = 0
-    for actor, counter in clock.items():
-        writes += max(0, end_of_block(counter) - end_of_block(known.get(actor, 0))) // BLOCK
-    return writes
-
-
 def _names_every_write(record: Record) -> bool:
     """True if each write in the history of `record` is a sibling, or one lists its id as replaced."""
     replaced = {operation for sibling in record.siblings for operation in sibling.ended if not is_derived(operation)}
     replaced -= {sibling.operation for sibling in record.siblings}
-    return _writes_after(record.clock, {}) == len(record.siblings) + len(replaced)
+    return writes_after(record.clock, {}) == len(record.siblings) + len(replaced)
 
 
 def _hides_writes(record: Record, known: VersionVector) -> bool:
     """True if `record` covers a write that `known` does not cover, and that is not among its siblings."""
-    writes = _writes_after(record.clock, known)
+    writes = writes_after(record.clock, known)
     for sibling in record.siblings:
         if end_of_block(known.get(sibling.actor, 0)) < sibling.counter:
             writes -= 1
