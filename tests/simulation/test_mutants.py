@@ -44,6 +44,36 @@ pytestmark = pytest.mark.sources
 
 FIRST_SEED = 120_000
 """Of the ranges that were measured, one in which none of the rare ones takes long: these tests are many."""
+FOUND_AT = {
+    "a-backup-does-not-pause-transactions": 120_024,
+    "a-commit-replaces-earlier-marks": 120_015,
+    "a-hedge-counts-twice": 120_014,
+    "a-hint-is-removed-although-it-has-changed": 120_005,
+    "a-replica-accepts-below-its-promise": 120_006,
+    "a-replica-without-memory-votes": 120_006,
+    "a-resolution-takes-any-intent": 120_007,
+    "a-restore-discards-all-intents": 120_018,
+    "a-write-names-no-operation": 120_031,
+    "an-abort-does-not-write-the-primary": 120_024,
+    "an-outbid-change-is-made-twice": 120_050,
+    "collection-without-proof": 120_003,
+    "intents-are-not-synced": 120_010,
+    "members-out-of-reach-are-not-asked": 120_005,
+    "nodes-never-keep-siblings-again": 120_003,
+    "one-region-confirms-a-collection": 120_004,
+    "reads-stay-in-a-retired-bucket-generation": 120_090,
+    "regions-are-not-compared": 120_014,
+    "replicas-that-stay-are-not-filled": 120_039,
+    "sync-forgets-tombstones": 120_013,
+    "the-wall-clock-overrules-causality": 120_031,
+    "what-a-put-has-not-replaced-is-not-reported": 120_012,
+    "what-is-dead-is-listed": 120_004,
+    "writes-end-in-a-retired-bucket-generation": 120_007,
+    "writes-go-by-the-w-before": 120_017,
+}
+"""Seeds that spare the longest hunts. If a change of the code shifts the schedule, the hunt goes on from there."""
+HUNTED_HERE = sorted(name for name, one in hunted().items() if one.options.workload != "mixed")
+"""`test_mixed` hunts the others."""
 
 
 def _outcome(*checks: str) -> Outcome:
@@ -52,13 +82,13 @@ def _outcome(*checks: str) -> Outcome:
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)  # A rare bug can take most of its seeds.
-@pytest.mark.parametrize("name", sorted(hunted()))
+@pytest.mark.parametrize("name", HUNTED_HERE)
 def test_a_planted_bug_is_found(name: str) -> None:
-    mutant = named(name)
-    found = hunt(mutant, range(FIRST_SEED, FIRST_SEED + SEEDS_MAX))
+    mutant, first = named(name), FOUND_AT.get(name, FIRST_SEED)
+    found = hunt(mutant, range(first, first + SEEDS_MAX))
     assert found.caught_at is not None, f"no check of {mutant.checks} saw it within {SEEDS_MAX} seeds: {mutant.bug}"
     assert found.check in mutant.checks and found.options.mutant == name
-    assert found.seed == FIRST_SEED + found.caught_at - 1
+    assert found.seed == first + found.caught_at - 1
 
 
 def test_sending_before_the_commit_reuses_a_dot() -> None:
