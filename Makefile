@@ -6,9 +6,10 @@
 #   make test-slow  run the slow tests: long simulations, planted bugs, faults on real processes
 #   make test-compiled  run the tests of the hot modules again, compiled
 #   make releases  test upgrades from the real releases, which it installs from the git history
+#   make releases-quick  open the stored data of every release, and run the other tests with four of them
 #   make foreign   test software that expects Redis, such as Django's cache, from the packages of the registries
 #   make lowest    test the client, the CLI and a cluster with the oldest dependencies that pyproject.toml allows
-#   make check     what a change must pass, as in CI: format, lint, types, test, test-slow, test-compiled, releases
+#   make check     what a change must pass, as in CI: format, lint, types, test, test-slow, test-compiled, releases-quick
 #   make format    format the code
 #   make docs      generate docs/reference/ and parts of deploy/ from the code
 #   make client    generate the synchronous Python client from the asynchronous one
@@ -49,7 +50,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help setup compile run quick test test-slow test-compiled releases foreign lowest check static format docs client wheel bench instructions sim sim-quick trials fuzz lock sbom clean
+.PHONY: help setup compile run quick test test-slow test-compiled releases releases-quick foreign lowest check static format docs client wheel bench instructions sim sim-quick trials fuzz lock sbom clean
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -109,7 +110,10 @@ test-compiled: $(TOOLS) compile
 
 # The releases are kept in build/releases.
 releases: $(TOOLS)
-	@QUORATE_PURE=1 $(PARALLEL) $(or $(ARGS),tests/releases)
+	@QUORATE_PURE=1 $(PARALLEL) --dist worksteal $(or $(ARGS),tests/releases)
+
+releases-quick: $(TOOLS)
+	@QUORATE_PURE=1 $(PARALLEL) --dist worksteal -m "not slow" tests/releases
 
 # The packages are kept in build/foreign.
 foreign: $(TOOLS)
@@ -123,7 +127,7 @@ static: $(TOOLS)
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 
-check: static test test-slow test-compiled releases
+check: static test test-slow test-compiled releases-quick
 
 format: $(TOOLS)
 	$(BIN)/ruff format .

@@ -11,7 +11,8 @@ from tests.releases.installed import CURRENT
 from tests.settled import eventually
 
 
-def test_data_directories_open_after_a_full_stop(nodes, release):
+def test_data_directories_open_after_a_full_stop(nodes, every_release):
+    release = every_release
     nodes.found(release, 3)
     contents = Contents(nodes, release)
     nodes.join(release, 4)
@@ -42,7 +43,9 @@ def test_data_directories_open_after_a_full_stop(nodes, release):
     contents.check_changes(nodes)
 
 
-def test_exports_and_backups_load_into_a_new_cluster(nodes, release):
+def test_exports_and_backups_load_into_a_new_cluster(nodes, every_release):
+    release = every_release
+
     def begin_again():
         nodes.stop()
         shutil.rmtree(nodes.path / "data")
