@@ -107,13 +107,7 @@ class RingKeeper:
         """Called when the memory of this node's votes is lost."""
         saved = self._load()
         is_suspected = saved is not None and ports.engine.report.witness != Witness.AGREES
-        if saved is None:
-            memory = Memory.WHOLE if newborn else Memory.LOST
-            saved = LedgerState(founding, memory, wiped=not newborn and not new_cluster)
-            self._write(saved)
-        elif is_suspected:
-            saved = _suspected(saved, ports.engine.report.witness)
-            self._write(saved)
+        saved = self._opened(saved, founding, newborn, new_cluster)
         self.chain = RingChain(ports.number, saved)
         self._founding = founding
         self._present = saved.ring
@@ -204,6 +198,18 @@ class RingKeeper:
             self._ports.engine.sync(synced)
         except StorageError as error:
             synced(error)
+
+    def _opened(self, saved: LedgerState | None, founding: RingValue, newborn: bool, new_cluster: bool) -> LedgerState:
+        """The ledger to start with. It is written if the store has none, or may have been set back."""
+        witness = self._ports.engine.report.witness
+        if saved is None:
+            memory = Memory.WHOLE if newborn else Memory.LOST
+            saved = LedgerState(founding, memory, wiped=not newborn and not new_cluster)
+            self._write(saved)
+        elif witness != Witness.AGREES:
+            saved = _suspected(saved, witness)
+            self._write(saved)
+        return saved
 
     def _load(self) -> LedgerState | None:
         raw = load(self._ports.engine, LEDGER_KEY)
