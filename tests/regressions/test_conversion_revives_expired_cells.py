@@ -236,23 +236,48 @@ def test_a_merge_leaves_out_expired_increments_beside_those_of_another_cluster()
     assert shown(target, "GET @") == b"1005"
 
 
-@pytest.mark.parametrize("members", [3, 200])
-def test_nor_does_a_merge_into_a_cluster_in_which_they_have_expired_too(members: int) -> None:
+def backup_and_earlier_state(members: int) -> tuple[list[RestoredRecord], Cluster]:
+    """In the backup, the old members have expired with a string. In the cluster, they will within 12 s."""
     source, target = Cluster(), Cluster("conflicts=lww")
     one, other, third = source.preference_list(b"{k}")[0]
     for node in (one, other):
         for peer in set(source.nodes) - {node}:
             source.cut(node, peer)
     source.world.run(2_000)
-    source.put(one, b"{k}0", b"100", w=1, ttl_ms=2_000)
-    source.call(third, on_key(0, f"{adding('SADD', 'old', members)}; wait 2500"))
-    target.world.run(25_000)
+    source.put(one, b"{k}0", b"100", w=1, ttl_ms=12_000)
+    source.call(third, on_key(0, adding("SADD", "old", members)))
+    target.world.run(3_000)
     for source.first in (one, third):
         MembershipCluster.call(target, partial(target.nodes[target.first].restore, backup_of(source)))
+    source.world.run(12_500)
     source.put(other, b"{k}0", b"1000", w=1)
     source.call(third, on_key(0, "wait 10; SADD @ new"))
     source.heal()
-    source.world.run(8_000)
+    source.world.run(5_000)
+    assert shown(source, "SMEMBERS @") == [b"new"]
+    return backup_of(source), target
+
+
+@pytest.mark.parametrize("members", [3, 200])
+def test_nor_does_a_merge_into_a_cluster_in_which_they_have_expired_too(members: int) -> None:
+    backup, target = backup_and_earlier_state(members)
+    target.world.run(20_000)
     assert shown(target, "EXISTS @") == 0
-    restore(target, target.first, backup_of(source), Source.WRITABLE)
-    assert shown(target, "SMEMBERS @") == shown(source, "SMEMBERS @") == [b"new"]
+    restore(target, target.first, backup, Source.WRITABLE)
+    assert shown(target, "SMEMBERS @") == [b"new"]
+
+
+@pytest.mark.parametrize("members", [3, 200])
+def test_that_merge_waits_for_a_replica_that_may_know_a_longer_lifetime(members: int) -> None:
+    backup, target = backup_and_earlier_state(members)
+    target.part(target.second, target.fallback)
+    assert target.call(target.second, on_key(0, "PERSIST @")) == 1
+    target.world.run(20_000)
+    node = target.nodes[target.first]
+    assert (
+        MembershipCluster.call(target, lambda reply: node.restore(backup, reply, Source.WRITABLE)).kind == "unavailable"
+    )
+    target.heal()
+    target.world.run(5_000)
+    restore(target, target.first, backup, Source.WRITABLE)
+    assert shown(target, "SCARD @") == members + 1

@@ -22,9 +22,8 @@ from functools import reduce
 from quorate.core.causality.actor import member_of
 from quorate.core.causality.dotted_version_vectors import sync
 from quorate.core.causality.version_vectors import descends
-from quorate.core.cells import value_cells
+from quorate.core.cells import has_names, value_cells
 from quorate.core.generations import generation_of
-from quorate.core.pages.layout import hidden_before, is_paged
 from quorate.core.record import LIFETIME_CHANGED, Record, VersionVector
 from quorate.core.record_types import Paged
 from quorate.core.registers import CLOCK_ENTRIES_MAX, latest, pending_of
@@ -58,20 +57,23 @@ def may_merge(record: Record, source: Source, copies: Sequence[Record], serialis
 
 
 def holds_expired_of(record: Record, copies: Sequence[Record], now_ms: int) -> bool:
-    """True if `copies` have live cells that `record` knows, from a time that has expired in it.
+    """True if `copies` have cells that `record` knows, from a time that has expired in it.
 
-    The cluster may know a longer lifetime. If the record came without its cells of that time, it would remove them.
+    If the record came without its cells of that time, it would remove them. So see `outlives` first.
     """
     since = generation_of(record, now_ms).since
     related = [copy for copy in copies if not copy.clock.keys().isdisjoint(record.clock)]
-    return any(_has_live_cells_before(copy, since, now_ms) for copy in related)
+    cells = [cell for copy in related for cell in value_cells(copy.cells)]
+    return any((cell.value.oldest if isinstance(cell.value, Paged) else cell.time) < since for cell in cells)
 
 
-def _has_live_cells_before(copy: Record, time: int, now_ms: int) -> bool:
-    if not is_paged(copy):
-        return any(cell.time < time for cell in generation_of(copy, now_ms).cells)
-    times = [cell.value.oldest if isinstance(cell.value, Paged) else cell.time for cell in value_cells(copy.cells)]
-    return max(min(times, default=time), hidden_before(copy, now_ms)) < time
+def outlives(copy: Record, record: Record, now_ms: int) -> bool:
+    """True if `copy` knows a longer lifetime: what lives in it began at a time that has expired in `record`."""
+    found = generation_of(copy, now_ms)
+    if not found.lives:
+        return False
+    began = found.since if has_names(copy.cells) else found.siblings[0].time
+    return began < generation_of(record, now_ms).since
 
 
 def _strings_synced(left: Record, right: Record) -> Record:

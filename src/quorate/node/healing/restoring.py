@@ -39,7 +39,7 @@ from quorate.core.limits import (
     REQUEST_TIMEOUT_MAX_MS,
     RESTORE_BATCHES_MAX,
 )
-from quorate.core.merged_backups import Source, holds_expired_of, may_merge
+from quorate.core.merged_backups import Source, holds_expired_of, may_merge, outlives
 from quorate.core.messages import Read, Status, Write
 from quorate.core.pages.layout import is_paged, paged_bytes
 from quorate.core.pages.page_set import is_page
@@ -238,21 +238,34 @@ class Restoring:
         for first in range(0, len(writes), READS_AT_ONCE):
             await self._load.transfers.step()
             chunk = writes[first : first + READS_AT_ONCE]
-            replies = await together(self._asked_for_copies(write, version) for write in chunk)
+            replies = await together(self._asked_for_copies(one, version, one.placement.other_homes) for one in chunk)
             for write, replied in zip(chunk, replies, strict=True):
                 copies = self._copies(write, replied)
                 if copies is None or self._view.version != version:
                     return None
-                if may_merge(write.record, source, copies, write.bucket.serialised):
-                    found.append(write)
-                if write.reviving is not None and holds_expired_of(write.reviving, copies, now_ms):
-                    write.reviving = None
+                if not may_merge(write.record, source, copies, write.bucket.serialised):
+                    continue
+                found.append(write)
+                if not await self._spare_live_cells(write, copies, version, now_ms):
+                    return None
         return found
 
-    def _asked_for_copies(self, write: _Restored, version: int) -> Wait[Any]:
+    async def _spare_live_cells(self, write: _Restored, copies: list[Record], version: int, now_ms: int) -> bool:
+        """Keep the expired cells of `write` if they live on any replica. False: not all replicas answer."""
+        record = write.reviving
+        if record is None or not holds_expired_of(record, copies, now_ms):
+            return True
+        others = [member for member in write.placement.keepers if member != self._ports.number]
+        replies = await self._asked_for_copies(write, version, others)
+        if any(outlives(copy, record, now_ms) for copy in self._copies(write, replies) or copies):
+            write.reviving = None
+            return True
+        return all(member in replies and replies[member].status in _ANSWERS for member in others)
+
+    def _asked_for_copies(self, write: _Restored, version: int, members: Sequence[int]) -> Wait[Any]:
         """Not a get, which would decide a register's expiry although the backup may have a later lifetime."""
         timeout_ms = _timeout_ms(len(write.body))
-        others = [member for member in write.placement.other_homes if self._peers.usable(member)]
+        others = [member for member in members if self._peers.usable(member)]
         return answers(self._peers, others, lambda id: Read(id, timeout_ms, version, write.key, True), timeout_ms)
 
     def _copies(self, write: _Restored, replies: dict[int, Any]) -> list[Record] | None:
