@@ -9,8 +9,8 @@ The reply to an assignment or DEL says whether it was the first. Clocks cannot t
 concurrent one. So only the key's first replica skips the read for these, and counts the other as earlier. Other
 coordinators read first, and keep their replies.
 
-A reset that has seen the first event may reach a replica before it does. The event then precedes that reset, and keeps
-its first reply. The outcome of an increment is unknown if the reset has also replaced other writes that were missed.
+Another write may replace the first event, and overtake it on the way to a replica. The event then precedes that write,
+and keeps its first reply. Its outcome is unknown if other writes that were missed have been replaced too.
 
 A request that should have been refused, such as an increment of text, is stored by then, and a read may have seen it.
 So its outcome is unknown, and it loses to the write that it missed. A coordinator that may be stale reads first, so
@@ -117,8 +117,7 @@ class FirstEvent:
             reply, first = replies[place], self.replies[place]
             assert isinstance(first, tuple), "a request that is refused waits for a read"
             if resets := [record for record in held if self._is_replaced_in(record, changes)]:
-                is_exact = changes[0].action != ADD or not any(map(self._hides_writes, resets))
-                replies[place] = first if is_exact else None
+                replies[place] = None if any(map(self._has_replaced_missed_writes, resets)) else first
             elif isinstance(reply, tuple):
                 replies[place] = self._in_order(changes, first, reply, held, before)
                 # A DEL also removes what has arrived since its first event.
@@ -155,11 +154,13 @@ class FirstEvent:
     def _has_cell(self, record: Record, name: bytes) -> bool:
         return any(cell.dot == self.dot for cell in cells_of(record.cells, name))
 
-    def _hides_writes(self, record: Record) -> bool:
+    def _has_replaced_missed_writes(self, record: Record) -> bool:
         """True if `record` covers missed writes that it does not show. They may have come before the event."""
         known = self.sent.clock
         shown = {one.dot for one in record.siblings} | {cell.dot for cell in record.cells}
-        return writes_after(record.clock, known) > sum([not covers(known, *dot) for dot in shown])
+        # The stand-ins of an excerpt have a dot that is in no clock.
+        missed = [dot for dot in shown if covers(record.clock, *dot) and not covers(known, *dot)]
+        return writes_after(record.clock, known) > len(missed)
 
     def _overtaken(self, second: CellWrite, requests: Sequence[tuple[Change, ...]]) -> set[bytes]:
         """The names whose new cells a later write has replaced or removed. They must not be assigned again."""
