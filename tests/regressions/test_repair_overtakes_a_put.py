@@ -177,3 +177,19 @@ def test_a_delete_of_its_value_overtakes_the_put_and_leaves_older_cells(conflict
         cluster.release(third, other)
     cluster.world.run(5_000)
     assert isinstance(answers[0], Failure) and answers[0].kind == "unknown"
+
+
+@pytest.mark.parametrize("level", [1, 2, FEATURE_LEVEL_MAX])
+@pytest.mark.parametrize(("write", "left"), [("KV.DEL @ CTX {}", b"1"), ("SET @ 5", b"6")])
+def test_a_put_that_was_replaced_on_its_way_does_not_return(level: int, write: str, left: bytes) -> None:
+    cluster, answers = SlowLinks("siblings", level), []
+    first, second, third = cluster.first, cluster.second, third_of(cluster)
+    cluster.held = {(first, third): [], (third, second): []}
+    cluster.nodes[third].put(PutRequest(b"b", b"{k}0", b"100"), answers.append)
+    context = cluster.call(first, on_key(0, "wait 3; KV.GET @ R 1"))[0].decode()
+    cluster.call(first, on_key(0, f"{write.format(context)}; INCR @; wait 3"))
+    cluster.release(third, second)
+    cluster.world.run(10)
+    cluster.release(first, third)
+    cluster.world.run(5_000)
+    assert shown(cluster, "GET @") == left

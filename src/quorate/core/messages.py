@@ -202,7 +202,8 @@ class Contested(_Reply, frozen=True, tag=56):
     """Sent instead of a `WriteReply`: the write is stored, but is not the only version, or has lost by its time."""
 
     others: Context
-    """The sender's clock, the latest time of the competing versions, and the operations that ended with them."""
+    """The sender's clock, the latest time of the competing versions, and the operations that ended with them. If
+    those include the put's own id, or 0 for a put without one, the put must have no second round."""
     held: Body = b""
     """The record that the sender held before, if the write changes cells. For a put, from feature level 3: the sender's
     clock and its trees with sums, if `others` lacks their marks (`core.pages.contests`)."""

@@ -78,7 +78,7 @@ def beside(own: Sibling, record: Record, last_write_wins: bool, cells_follow: bo
     """What stands in `record` beside `own`, the event of a put that was to replace everything, or has beaten it there.
 
     None: nothing does, or (where siblings are kept) a writer that has seen `own` has replaced it already,
-    and left no older cells. `cells_follow`: the cells came after `own`, and are not for it to replace.
+    and no cells may be older. `cells_follow`: the cells came after `own`, and are not for it to replace.
     """
     others = [sibling for sibling in record.siblings if sibling.dot != own.dot]
     if not others and own in record.siblings and cells_follow:
@@ -125,16 +125,18 @@ def told(
     others = beside(put, merged, last_write_wins, cells_follow)
     if others is None:
         return None
-    if has_names(merged.cells) and _may_be_built_on(put, held):
-        # Coordinators of every release give up if they find the put's id here, even the 0 of a put without one.
+    if has_names(merged.cells) and _may_be_built_on(put, held, last_write_wins):
+        # Coordinators of every release give up at the put's id, even the 0 of a put without one. So it is never stored.
         others = replace(others, ended=latest_of((*others.ended, put.operation)))
     return others, b""
 
 
-def _may_be_built_on(own: Sibling, held: Record) -> bool:
+def _may_be_built_on(own: Sibling, held: Record, last_write_wins: bool) -> bool:
     """True if cells in `held` may have been written after the put `own` took effect, so it must not remove them."""
     if has_operation(held, own.operation) is not None:
         return True
+    if not last_write_wins and covers(held.clock, *own.dot) and all(one.dot != own.dot for one in held.siblings):
+        return True  # A writer that had seen it has replaced it.
     return bool(held.siblings) and winner(held.siblings).dot == own.dot and latest_time(held.cells) > own.time
 
 

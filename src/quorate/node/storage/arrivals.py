@@ -4,7 +4,7 @@ Repair, or an increment that has read the put, can overtake it. When the put its
 whether its cells came before it or after it, and under skewed clocks their times do not either. The earlier clock does
 (`core.quorum.second_round`).
 
-Nothing rests on this memory being complete. Without an entry, the replica reports the cells to the coordinator.
+Without an entry, the replica reports the cells. The put removes them, or has an unknown outcome if they may be later.
 """
 
 from __future__ import annotations
