@@ -10,7 +10,7 @@ concurrent one. So only the key's first replica skips the read for these, and co
 coordinators read first, and keep their replies.
 
 Another write may replace the first event, and overtake it on the way to a replica. The event then precedes that write,
-and keeps its first reply. Its outcome is unknown if other writes that were missed have been replaced too.
+and keeps its first reply. If the replica knew further writes, they may have come before it, so its outcome is unknown.
 
 A request that should have been refused, such as an increment of text, is stored by then, and a read may have seen it.
 So its outcome is unknown, and it loses to the write that it missed. A coordinator that may be stale reads first, so
@@ -117,7 +117,8 @@ class FirstEvent:
             reply, first = replies[place], self.replies[place]
             assert isinstance(first, tuple), "a request that is refused waits for a read"
             if resets := [record for record in held if self._is_replaced_in(record, changes)]:
-                replies[place] = None if any(map(self._has_replaced_missed_writes, resets)) else first
+                has_missed_more = any(writes_after(record.clock, self.sent.clock) > 1 for record in resets)
+                replies[place] = None if has_missed_more else first
             elif isinstance(reply, tuple):
                 replies[place] = self._in_order(changes, first, reply, held, before)
                 # A DEL also removes what has arrived since its first event.
@@ -153,14 +154,6 @@ class FirstEvent:
 
     def _has_cell(self, record: Record, name: bytes) -> bool:
         return any(cell.dot == self.dot for cell in cells_of(record.cells, name))
-
-    def _has_replaced_missed_writes(self, record: Record) -> bool:
-        """True if `record` covers missed writes that it does not show. They may have come before the event."""
-        known = self.sent.clock
-        shown = {one.dot for one in record.siblings} | {cell.dot for cell in record.cells}
-        # The stand-ins of an excerpt have a dot that is in no clock.
-        missed = [dot for dot in shown if covers(record.clock, *dot) and not covers(known, *dot)]
-        return writes_after(record.clock, known) > len(missed)
 
     def _overtaken(self, second: CellWrite, requests: Sequence[tuple[Change, ...]]) -> set[bytes]:
         """The names whose new cells a later write has replaced or removed. They must not be assigned again."""
