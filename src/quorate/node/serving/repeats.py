@@ -46,15 +46,13 @@ _CALL_MS_MIN: Final = 2_000
 
 def needs_read(coordinator: Coordinator, placement: Placement, key: bytes, request: PutRequest) -> bool:
     """True if this node must read the others first (`repeat_reads`): to judge a repeat, or to find the totals of
-    counters or the retries that the context lacks, or the expired values that it spares."""
+    counters or the retries that the context lacks, the expired values that it spares, or a register's sums."""
     if not placement.coordinates:
         return False
     context = request.context
-    if context is None or is_repeat(request):
-        return is_repeat(request)
-    if PARTIAL in context.marks or needs_version(context):
+    if context is not None and (PARTIAL in context.marks or _must_hold_version(coordinator, placement, key, context)):
         return True
-    return _may_miss_a_register(coordinator, placement, key, context)
+    return is_repeat(request)
 
 
 def needs_version(context: Context) -> bool:
@@ -106,7 +104,7 @@ def lacks_version(
 ) -> Failure | None:
     """The refusal of a put that must build on the version that was read, if its coordinator does not hold that."""
     context = request.context
-    if context is None or not (needs_version(context) or _may_miss_a_register(coordinator, placement, key, context)):
+    if context is None or not _must_hold_version(coordinator, placement, key, context):
         return None
     if shows(record, request.operation) or (record and descends(record.clock, context.clock)):
         return None
@@ -114,6 +112,10 @@ def lacks_version(
     if is_old and placement.coordinates and all(map(coordinator.peers.usable, placement.others)):
         return None  # It was deleted and collected, and a retry would not find it either.
     return Failure("unknown" if is_repeat(request) else "unavailable", _NOT_HELD)
+
+
+def _must_hold_version(coordinator: Coordinator, placement: Placement, key: bytes, context: Context) -> bool:
+    return needs_version(context) or _may_miss_a_register(coordinator, placement, key, context)
 
 
 def _may_miss_a_register(coordinator: Coordinator, placement: Placement, key: bytes, context: Context) -> bool:

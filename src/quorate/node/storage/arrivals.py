@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from quorate.core.causality.version_vectors import covers
 from quorate.core.limits import ARRIVALS_MAX
 from quorate.core.record import Record, VersionVector
 
@@ -34,7 +35,7 @@ class Arrivals:
         """This node merges `theirs` into a record with the clock `known`."""
         for sibling in theirs.siblings:
             actor, counter = sibling.actor, sibling.counter
-            if known.get(actor, 0) < counter and not self.may_lack_writes(key):
+            if not covers(known, actor, counter) and not self.may_lack_writes(key):
                 if len(self._clocks) >= ARRIVALS_MAX:
                     self._older_clocks, self._clocks = self._clocks, {}
                 self._clocks[key, actor, counter] = known
