@@ -39,6 +39,15 @@ def context_after(cluster: Cluster, lines: str) -> str:
     return call(cluster, "KV.GET @")[0].decode()
 
 
+def context_before_register(cluster: Cluster, conflicts: str, before: str, after: str) -> str:
+    """The key gets `after` as a register, and its bucket then has `conflicts` again."""
+    context = context_after(cluster, before)
+    convert(cluster, "none")
+    call(cluster, after)
+    convert(cluster, conflicts)
+    return context
+
+
 def at_lone_fallback(cluster: Cluster, write: str):
     cluster.part(cluster.fallback)
     cluster.world.run(3_000)
@@ -92,10 +101,7 @@ def test_a_fallback_refuses_it(conflicts: str) -> None:
 @pytest.mark.parametrize("goes_on", [False, True])
 def test_so_is_a_context_from_before_the_key_was_a_register(conflicts: str, kind: str, goes_on: bool) -> None:
     (before, after, read), cluster = REWRITES[kind], Cluster(f"conflicts={conflicts}")
-    context = context_after(cluster, before)
-    convert(cluster, "none")
-    call(cluster, after)
-    convert(cluster, conflicts)
+    context = context_before_register(cluster, conflicts, before, after)
     if goes_on:
         call(cluster, after.split("; ")[-1])
     assert_refused(cluster, f"KV.DEL @ CTX {context}", read)
@@ -106,10 +112,7 @@ def test_so_is_a_context_from_before_the_key_was_a_register(conflicts: str, kind
 @pytest.mark.parametrize("fault", ["", "kill", "wipe"])
 def test_a_fallback_refuses_that_too(conflicts: str, kind: str, fault: str) -> None:
     (before, after, read), cluster = REWRITES[kind], Cluster(f"conflicts={conflicts}")
-    context = context_after(cluster, before)
-    convert(cluster, "none")
-    call(cluster, after)
-    convert(cluster, conflicts)
+    context = context_before_register(cluster, conflicts, before, after)
     value = shown(cluster, read)
     if fault:
         getattr(cluster, fault)(cluster.fallback)
@@ -122,10 +125,7 @@ def test_a_fallback_refuses_that_too(conflicts: str, kind: str, fault: str) -> N
 @MODES
 def test_so_does_a_replica_with_a_new_disk(conflicts: str) -> None:
     cluster = Cluster(f"conflicts={conflicts}")
-    context = context_after(cluster, "INCRBY @ 5")
-    convert(cluster, "none")
-    call(cluster, "INCRBY @ 3")
-    convert(cluster, conflicts)
+    context = context_before_register(cluster, conflicts, "INCRBY @ 5", "INCRBY @ 3")
     cluster.wipe(cluster.second)
     cluster.come_back(cluster.second)
     cluster.run_until(lambda: cluster.nodes[cluster.second].view.serves, "it serves", step_ms=1)

@@ -60,16 +60,22 @@ def test_what_was_written_after_the_expiry_stays(conflicts: str) -> None:
     assert b"b" in before and cluster.call(cluster.first, on_key(0, "SMEMBERS @")) == before
 
 
+def apart_with_expiring_string(cluster: Cluster, ttl_ms: int) -> list[int]:
+    """Cut the three replicas apart, and give the first a string. Returns them."""
+    replicas = cluster.preference_list(b"{k}")[0]
+    for node in replicas[:2]:
+        for peer in set(cluster.nodes) - {node}:
+            cluster.cut(node, peer)
+    cluster.world.run(2_000)
+    cluster.put(replicas[0], b"{k}0", b"100", w=1, ttl_ms=ttl_ms)
+    return replicas
+
+
 def with_later_string(early: str, late: str = "", cluster: Cluster | None = None) -> Cluster:
     """Three replicas are apart. One has a string that expires, and one a later string. The third gets the commands
     `early` before that expiry, and `late` at the end."""
     cluster = cluster or Cluster()
-    one, other, third = cluster.preference_list(b"{k}")[0]
-    for node in (one, other):
-        for peer in set(cluster.nodes) - {node}:
-            cluster.cut(node, peer)
-    cluster.world.run(2_000)
-    cluster.put(one, b"{k}0", b"100", w=1, ttl_ms=2_000)
+    _, other, third = apart_with_expiring_string(cluster, 2_000)
     assert not isinstance(cluster.call(third, on_key(0, f"{early}; wait 2500")), Exception)
     cluster.put(other, b"{k}0", b"1000", w=1)
     if late:
@@ -239,12 +245,7 @@ def test_a_merge_leaves_out_expired_increments_beside_those_of_another_cluster()
 def backup_and_earlier_state(members: int) -> tuple[list[RestoredRecord], Cluster]:
     """In the backup, the old members have expired with a string. In the cluster, they will within 12 s."""
     source, target = Cluster(), Cluster("conflicts=lww")
-    one, other, third = source.preference_list(b"{k}")[0]
-    for node in (one, other):
-        for peer in set(source.nodes) - {node}:
-            source.cut(node, peer)
-    source.world.run(2_000)
-    source.put(one, b"{k}0", b"100", w=1, ttl_ms=12_000)
+    one, other, third = apart_with_expiring_string(source, 12_000)
     source.call(third, on_key(0, adding("SADD", "old", members)))
     target.world.run(3_000)
     for source.first in (one, third):
