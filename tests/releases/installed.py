@@ -42,6 +42,7 @@ RELEASES = [
     Release("303cd1ce"),
     Release("17cf899e"),
     Release("302f9b50"),
+    Release("06349544"),
 ]
 """Oldest first. To add a release, add its line."""
 CURRENT = Release("")

@@ -13,6 +13,7 @@ directories (`server.directory.data_directory`). A level is never lowered, and a
     6   Quorate 0.7
     7   Quorate 0.8
     8   Quorate 0.9
+    9   Quorate 0.10
 
 To change a stored or sent format: add a level, write the new form only if `ClusterMetadata.level` has reached it, and
 keep reading the old form. Programs send the range of levels that they accept as their wire version.
@@ -23,4 +24,4 @@ from __future__ import annotations
 from typing import Final
 
 FEATURE_LEVEL_MIN: Final = 1
-FEATURE_LEVEL_MAX: Final = 8
+FEATURE_LEVEL_MAX: Final = 9
