@@ -33,6 +33,7 @@ from tests.regressions import test_reads_on_the_old_ring_miss_writes_on_the_new 
 from tests.regressions import test_refilled_disk_missed_writes as refilled_disk
 from tests.regressions import test_repair_overtakes_a_put as overtaken
 from tests.regressions import test_restored_voter_votes_again as restored_voter
+from tests.regressions import test_retry_outlives_its_name as late_retry
 from tests.regressions import test_write_ends_on_one_replica as one_replica
 from tests.simulation.test_scenarios import dots_reused_when_killed_in_the_midst_of_a_put
 from tests.unit.node import test_node
@@ -121,6 +122,7 @@ STORIES: dict[str, Callable[[], None]] = {
     "an-overtaken-put-leaves-older-cells": lambda: overtaken.test_it_replaces_what_was_acknowledged_before(
         "siblings", "INCRBY @ 5", False
     ),
+    "nodes-store-no-endings": lambda: late_retry.test_the_value_stays_replaced("siblings", "replica"),
     "a-take-in-doubt-ignores-receipts": lambda: test_doubts.test_receipts_survive_restarts("SPOP @", None),
     "read-repair-drops-tombstones": test_node.test_read_repair_brings_a_delete_as_well,
     "a-fallback-counts-beside-its-home": test_sloppy_quorum.test_a_slow_home_and_its_fallback_count_as_one,

@@ -11,6 +11,7 @@ from quorate_testing.sim.checkers import (
     NOTHING,
     check_failed_never_appears,
     check_no_attempt_back,
+    check_no_attempt_left,
     check_no_loss,
     check_nothing_back,
     check_quorum_reads,
@@ -158,6 +159,14 @@ class TestNothingBack:
         assert judged(retry, sibling(A, 2, b"two")) == ["Z"]
         assert judged(retry) == judged(sibling(B, 1, b"other", operation=8), sibling(A, 2, b"two")) == []
         assert judged(retry, sibling(A, 2, b"two", time=200_000 << 16)) == []
+
+    def test_so_do_the_puts_that_descend_from_it(self) -> None:
+        first, second, third = sibling(A, 1, b"one", operation=7), sibling(A, 2, b"two"), sibling(A, 3, b"three")
+        final = Record({A: 3, B: 1}, [third, Sibling(B, 1, 1, b"one", operation=7, ended=(7,))])
+        last = write(b"three", number=2, acked={A: 3}, shown=[second])
+        for shown, expected in ([first], ["Z"]), ([], []):
+            writes = [write(b"two", number=1, acked={A: 2}, shown=shown), last]
+            assert checks(check_no_attempt_left(writes, final)) == expected
 
 
 class TestReplicasEqual:

@@ -98,6 +98,14 @@ RETRIES_IN_CONTACT_MAX: Final = 2_048
 """The same until a loss of contact is noticed: the latest."""
 ENDED_CEILING: Final = 1 << 20
 """The lists of concurrent writes add up, so the format has room for those of all siblings."""
+ENDINGS_WAIT_MS: Final = 250
+"""For the members' endings (`node.healing.late_attempts`). The way to a distant member comes on top."""
+ENDINGS_ASKED_MAX: Final = 1_024
+"""Operations in one question."""
+ENDINGS_ANSWERS_MAX: Final = 16_384
+"""For how many keys a node remembers which members have answered."""
+ENDINGS_CHUNK_ROWS: Final = 512
+"""In one step of their removal."""
 ARRIVALS_MAX: Final = 4_096
 """For how many newly merged values a replica remembers its earlier clock, at least (`node.storage.arrivals`)."""
 REGISTER_OPERATIONS_MAX: Final = 64

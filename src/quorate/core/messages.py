@@ -30,6 +30,7 @@ from quorate.core.limits import (
     CHANGES_MAX,
     CHANGES_WAITING_MAX,
     COLLECT_ENTRIES_MAX,
+    ENDINGS_ASKED_MAX,
     EXCHANGE_KEYS_MAX,
     HOLDS_ENTRIES_MAX,
     KIB,
@@ -67,7 +68,7 @@ from quorate.core.ranges import (
     Text,
     WaitMs,
 )
-from quorate.core.record_types import NO_BALLOT, Ballot, CellName, Context, PageId
+from quorate.core.record_types import NO_BALLOT, Ballot, CellName, Context, Ending, PageId
 from quorate.core.snapshots import SNAPSHOT_ROWS_MAX
 from quorate.core.store import Failure, GetRequest, GetResult, LifetimeRequest, PutRequest, PutResult, Taker
 from quorate.core.takes import Receipt, Take
@@ -737,6 +738,18 @@ class ReceiptsReply(_Reply, frozen=True, tag=232):
     receipts: Receipts = []
 
 
+class EndingsAsk(_Message, frozen=True, tag=233):
+    """Which writes have ended these operations (`core.causality.endings`)? From feature level 9."""
+
+    id: Count
+    key: StorageKey
+    operations: Annotated[list[Hash], Meta(max_length=ENDINGS_ASKED_MAX)]
+
+
+class EndingsReply(_Reply, frozen=True, tag=234):
+    endings: Annotated[list[Ending], Meta(max_length=2 * ENDINGS_ASKED_MAX)] = []
+
+
 class Stopping(_Message, frozen=True, tag=62):
     """The sender is about to close its connections: send it no new requests. From feature level 3."""
 
@@ -1044,6 +1057,8 @@ Message = (
     | ReceiptsWrite
     | ReceiptsAsk
     | ReceiptsReply
+    | EndingsAsk
+    | EndingsReply
     | Stopping
     | DroppedAsk
     | DroppedReply

@@ -40,6 +40,8 @@ Operations = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_MAX + READ_OPERAT
 """Clients' operation ids."""
 Ended = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_CEILING)]
 """Below feature level 7, it is no longer than `Operations`."""
+Ending = tuple[Hash, Actor, Counter, Count]
+"""An operation, and the dot and time of a write that lists it as ended (`core.causality.endings`)."""
 
 VALUE: Final = 0
 TOMBSTONE: Final = 1
@@ -211,6 +213,13 @@ class Record(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Of the value as a whole, tombstones included."""
     cells: Cells = ()
     """In the order of their names, then dots; several of one name are concurrent."""
+
+
+class RecordHead(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A record without its cells, which a decoder then skips."""
+
+    clock: msgspec.Raw
+    siblings: list[Sibling]
 
 
 class Ballot(msgspec.Struct, array_like=True, frozen=True, gc=False, order=True):

@@ -177,6 +177,7 @@ class Node:
             self.register_votes.start()
             self.page_collector.start()
             self.indexes.start()
+            self.coordinator.late_attempts.start()
         except StorageError as error:
             self.on_disk_failed(error)
         self.ring_service.start()
@@ -204,6 +205,7 @@ class Node:
         self._stopped = True
         self.anti_entropy.stop()
         self.sweep.stop()
+        self.coordinator.late_attempts.stop()
         self.page_collector.stop()
         self.ring_service.conversion.stop()
         self.missed.stop()
@@ -510,6 +512,7 @@ class Node:
         self.recovery = Recovery(self.coordinator, self.backup_pause)
         self.snapshots = SnapshotService(self.coordinator, self.backup_pause)
         self.ring_service.conversion.finish_transactions = self.recovery.finish
+        self.ring_service.conversion.late_attempts = self.coordinator.late_attempts
         self._make_bucket_generations()
         self._make_indexes()
 

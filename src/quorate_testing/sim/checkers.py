@@ -22,7 +22,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 
-from quorate.core.causality.dotted_version_vectors import names_operation
+from quorate.core.causality.dotted_version_vectors import live_siblings, names_operation
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
 from quorate.core.causality.version_vectors import end_of_block, join
 from quorate.core.keyspace import split_storage_key
@@ -234,7 +234,7 @@ def _killers(replacing: Sequence[tuple[VersionVector, list[Dot]]], dot: Dot) -> 
 def check_no_attempt_back(history: History) -> list[Violation]:
     """Check Z from feature level 6: no answer shows a put beside another attempt at a write that the put had read.
 
-    Later writes are not judged, because they inherit only so many names.
+    Later writes inherit only so many names, so `check_no_attempt_left` judges them.
     """
     read_before = {(write.storage_key, write.value): write.shown for write in history.writes if not write.delete}
     return [
@@ -246,6 +246,24 @@ def check_no_attempt_back(history: History) -> list[Violation]:
         for back in read.siblings
         if back.operation == seen.operation
     ]
+
+
+def check_no_attempt_left(writes: Sequence[WriteEntry], final: Record) -> list[Violation]:
+    """Check Z from feature level 9: in the end, no retry shows beside a put that descends from its replacement."""
+    read_before = {write.value: write.shown for write in writes if write.acks and not write.delete}
+    shown, violations = live_siblings(final, 0), []
+    for put in shown:
+        replaced, unvisited = {put.value}, [put]
+        while unvisited:
+            earlier = [one for one in read_before.get(unvisited.pop().value, ()) if one.value not in replaced]
+            replaced.update(one.value for one in earlier)
+            unvisited += earlier
+        violations += [
+            Violation("Z", f"the retry {_show(back)} is left beside {_show(put)}, which descends from its replacement")
+            for back in shown
+            if back.value in replaced - {put.value} and back.operation in back.ended
+        ]
+    return violations
 
 
 def _must_name(put: Sibling, seen: Sibling) -> bool:

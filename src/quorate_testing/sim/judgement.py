@@ -7,6 +7,7 @@ checkers; here the two meet what lies on the disks.
 from __future__ import annotations
 
 from quorate.core.causality.dotted_version_vectors import NAMED_OPERATIONS_LEVEL
+from quorate.core.causality.retries import ENDINGS_LEVEL
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord
 from quorate.core.keyspace import split_storage_key
@@ -172,6 +173,8 @@ class Judge:
         self.violations += checkers.check_no_loss(mine, whole, observer, until_us >= 0, w_min, until_us)
         self.violations += checkers.check_nothing_back(mine, final, observer)
         self.violations += checkers.check_nothing_written_again(mine, observer)
+        if cluster.level >= ENDINGS_LEVEL:
+            self.violations += checkers.check_no_attempt_left(mine, final)
         return final
 
     def _judge_history(self, writes: dict[bytes, list[WriteEntry]], finals: dict[bytes, Record]) -> None:

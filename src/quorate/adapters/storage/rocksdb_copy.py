@@ -108,7 +108,10 @@ def _complete(copy: Path) -> str:
 
 
 def _forget_cluster(copy: Path) -> list[str]:
-    """Empty `Space.META`, also of what was replaced; returns the names of the tables that there are then."""
+    """Empty `Space.META`, also of what was replaced; returns the names of the tables that there are then.
+
+    The rows from the byte 255 on stay, because a restore needs them (`node.storage.endings`).
+    """
     cache = Cache(_CACHE_BYTES)
     options = database_options(cache, _CACHE_BYTES, STRICT_RECOVERY)
     families = {name: family_options(cache, _CACHE_BYTES) for name in FAMILY_NAMES.values()}

@@ -40,7 +40,7 @@ from quorate.core.causality.origins import (
     stamp_of,
     with_latest_lifetimes,
 )
-from quorate.core.causality.retries import is_long, is_time, still_needed
+from quorate.core.causality.retries import ENDINGS_LEVEL, is_long, is_time, may_have_dropped, still_needed
 from quorate.core.causality.version_vectors import BLOCK, descends, end_of_block, join
 from quorate.core.causality.write_rules import Rules
 from quorate.core.cells import latest_time
@@ -267,7 +267,7 @@ def _short_list(once: tuple[int, ...]) -> tuple[int, ...]:
         return once
     derived = [one for one in once if is_derived(one)]
     spared = [one for one in derived if names_operation(one)][-READ_OPERATIONS_MIN:]
-    dropped = [one for one in derived if one not in spared][: len(once) - ENDED_MAX]
+    dropped = [one for one in derived[:-1] if one not in spared][: len(once) - ENDED_MAX]
     gone = {*dropped, *spared}
     kept = {*[one for one in once if one not in gone][-ENDED_MAX:], *spared}
     return tuple([one for one in once if one in kept])
@@ -334,6 +334,12 @@ def _is_recent(time: int, now_ms: int) -> bool:
 def is_derived(operation: int) -> bool:
     """True if no client has chosen this id."""
     return operation >> _NAME_BITS in (_DOT_PREFIX, _OPERATION_PREFIX) or is_time(operation)
+
+
+def is_later_attempt(sibling: Sibling) -> bool:
+    """True for a retry or a second round: its write may have had another dot before."""
+    operation = sibling.operation
+    return operation != 0 and (sibling.counter % BLOCK != 1 or operation in sibling.ended or is_derived(operation))
 
 
 def names_operation(name: int) -> bool:
@@ -683,7 +689,7 @@ def resolve_last_write_wins(record: Record, level: int = 0) -> Record:
     rivals = [unmarked(one) for one in siblings]
     kept = _winners(rivals)
     if level >= BEATEN_LEVEL or any_beaten(siblings):
-        kept += _needed_losers(rivals, kept)
+        kept += _needed_losers(rivals, kept, level)
     kept.sort(key=_dot)
     return record if kept == siblings else Record(record.clock, kept, record.cells)
 
@@ -704,11 +710,13 @@ def _winners(siblings: list[Sibling]) -> list[Sibling]:
     return [latest]
 
 
-def _needed_losers(siblings: list[Sibling], winners: list[Sibling]) -> list[Sibling]:
+def _needed_losers(siblings: list[Sibling], winners: list[Sibling], level: int) -> list[Sibling]:
     """The other `siblings` that list a retry, or have an id, which no later sibling knows. They are marked as beaten.
 
     An id alone counts only while skewed clocks may have decided. After that, the winner was truly written later.
+    A full list may have dropped the winner's name, so its sibling may yet win (`endings`).
     """
+    is_in_doubt = level >= ENDINGS_LEVEL and is_later_attempt(winners[-1])
     listed = {entry for one in winners for entry in one.ended}
     operations = {0, *[one.operation for one in winners]}
     skewed_from = winners[0].time - (CLOCK_SKEW_MAX_MS << LOGICAL_BITS)
@@ -719,7 +727,8 @@ def _needed_losers(siblings: list[Sibling], winners: list[Sibling]) -> list[Sibl
         unknown = [entry for entry in one.ended if entry not in listed]
         if one.time >= skewed_from and one.operation not in operations and one.operation not in listed:
             unknown.append(one.operation)
-        if not all(map(is_derived, unknown)):
+        may_win = is_in_doubt and may_have_dropped(one.ended) and one.operation != winners[-1].operation
+        if may_win or not all(map(is_derived, unknown)):
             needed.append(as_beaten(one))
             listed.update(one.ended)
             operations.add(one.operation)

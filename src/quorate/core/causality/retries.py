@@ -17,8 +17,10 @@ from quorate.core.limits import ENDED_MAX, READ_OPERATIONS_MIN, RETRIES_IN_CONTA
 from quorate.core.record import Record
 
 RETRIES_LEVEL: Final = 7
+ENDINGS_LEVEL: Final = 9
+"""From this feature level, nodes also store the entries of these lists outside the record (`endings`)."""
 SHORT_LIST_MAX: Final = ENDED_MAX + READ_OPERATIONS_MIN
-"""The longest list below that level, and in a context token."""
+"""The longest list below `RETRIES_LEVEL`, and in a context token."""
 KEY_IS_FULL: Final = (
     f"an earlier attempt may have been done. This one was not: the key already remembers {RETRIES_MAX:,} retries for a "
     "node that is or was out of contact. Read the key, and write it again without a retry"
@@ -42,6 +44,11 @@ def is_time(entry: int) -> bool:
 def is_long(ended: tuple[int, ...]) -> bool:
     """True if it fills a context token, which may then lack some of the retries that its key remembers."""
     return len(ended) >= SHORT_LIST_MAX and is_time(ended[-1])
+
+
+def may_have_dropped(ended: tuple[int, ...]) -> bool:
+    """True if the list is full, so that it may lack older entries."""
+    return len(ended) >= ENDED_MAX
 
 
 def has_long_list(record: Record | None) -> bool:

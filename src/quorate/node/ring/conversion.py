@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from quorate.core.buckets import DEFAULTS
+from quorate.core.causality.endings import attempts_in_doubt
 from quorate.core.conversion import revives_cells, settled
 from quorate.core.envelope import unpack
 from quorate.core.errors import DamagedRecord, StorageError
@@ -35,6 +36,7 @@ from quorate.core.record_types import Pending
 from quorate.core.registers import pending_in
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
+from quorate.node.healing.late_attempts import LateAttempts
 from quorate.node.load import Load
 from quorate.node.peers.peers import Peers
 from quorate.node.peers.steps import Wait, admission, answer, answers, pause, run, together
@@ -93,6 +95,8 @@ class Conversion:
         """Of the ring that began the conversion under way."""
         self.finish_transactions: Callable[[bytes, Pending], Coroutine[Any, Any, bool]]
         """Set by the node (`node.transactions.recovery`)."""
+        self.late_attempts: LateAttempts
+        """Set by the node too."""
 
     def on_ring(self) -> None:
         """Begin the walk if the ring asks for one."""
@@ -237,7 +241,9 @@ class Conversion:
     def _is_settled(self, key: bytes, body: bytes) -> bool:
         now_ms = self._ports.clock.wall_ms()
         record = self._settled(key, body, now_ms)
-        return record is None or (encode_record(record) == body and not revives_cells(record, now_ms))
+        if record is None:
+            return True
+        return encode_record(record) == body and not revives_cells(record, now_ms) and not attempts_in_doubt(record)
 
     async def _write_settled(self, key: bytes, body: bytes, version: int, rank: RingRank) -> bool:
         """True if all replicas have merged what `body` has to become."""
@@ -281,7 +287,15 @@ class Conversion:
             return True
         # A sibling that looks expired here may have a longer lifetime on another replica.
         whole = await self._with_other_copies(key, merged, version)
-        return whole is not None and self._rank == rank and await self._write_settled(key, whole, version, rank)
+        if whole is None or self._rank != rank:
+            return False
+        try:
+            record, is_certain = await self.late_attempts.settled(key, decode_record(whole))
+        except StorageError:
+            return False
+        return (
+            is_certain and self._rank == rank and await self._write_settled(key, encode_record(record), version, rank)
+        )
 
     def _refreshed(self, copy: _Copy) -> _Copy:
         """The present form of a paged record: the pages of an earlier one may be gone. A hint keeps its pages."""

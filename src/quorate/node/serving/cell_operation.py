@@ -27,6 +27,7 @@ from quorate.core.causality.actor import ACTOR_MAX, remembers
 from quorate.core.causality.beaten import unbeaten
 from quorate.core.causality.conditional_writes import is_conditional
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
+from quorate.core.causality.endings import attempts_in_doubt
 from quorate.core.causality.missed_writes import FirstEvent, Reply, last_writer, need_no_read, replies_of
 from quorate.core.causality.taken_spans import shows_increments
 from quorate.core.causality.write_rules import Rules
@@ -393,6 +394,8 @@ class CellOperation:
         coordinator.storage.records.decoded.remember(key, body, record)
         for sibling in record.siblings:
             coordinator.storage.records.recent.note_lifetime(key, sibling)
+        if placement.coordinates:
+            coordinator.storage.records.note_endings(key, record)
         home = 0 if placement.coordinates else plan.homes_without_fallback.pop(0)
         needed = self._majority(placement)
         operation = PutOperation(
@@ -493,6 +496,8 @@ class CellOperation:
         In a healthy cluster, a write that replaces cells reaches their coordinator before it is acknowledged. That does
         not hold for a key without cells, or after a failure.
         """
+        if record is not None and attempts_in_doubt(record):
+            return True
         if self._changes[0] == DELETE:
             return is_paged(record)  # A second round would have to read every page.
         coordinator, peers = self._coordinator, self._coordinator.peers

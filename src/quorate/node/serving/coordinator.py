@@ -38,6 +38,7 @@ from quorate.core.transactions import is_ordinary
 from quorate.core.turns import TURNS_LEVEL, takes_data
 from quorate.node.fence import Fence
 from quorate.node.healing.filling import Filling
+from quorate.node.healing.late_attempts import LateAttempts
 from quorate.node.load import Load
 from quorate.node.peers.peers import Peers
 from quorate.node.peers.steps import run
@@ -45,7 +46,7 @@ from quorate.node.ports import Ports
 from quorate.node.registers.lifetimes import RegisterLifetime
 from quorate.node.registers.proposer import RegisterOperation
 from quorate.node.ring.keeper import RingKeeper
-from quorate.node.serving import repeat_reads, repeats
+from quorate.node.serving import ended_retries, repeat_reads, repeats
 from quorate.node.serving.batch_replica import BatchReplica
 from quorate.node.serving.cell_operation import CellOperation
 from quorate.node.serving.claims import Claims, first_region_ms, needs_one_coordinator
@@ -224,6 +225,7 @@ class Coordinator:
         self.first_turns: dict[bytes, FirstRegionTurn] = {}
         """The turns that this node holds in the first region, by key."""
         self.receipts = Receipts(self)
+        self.late_attempts = LateAttempts(ports, fence, view, peers, load, storage)
         self.claims = Claims(self)
         self.takes = Takes(self)
         self.takers = Takers(self)
@@ -515,6 +517,13 @@ class Coordinator:
         ):
             then = partial(self._put_caught_up, request, reply)
             repeat_reads.catch_up(self, bucket, placement, key, request, timeout_ms, then)
+        elif (
+            (first is not None or request.repeated)
+            and not caught_up
+            and (question := ended_retries.question_before(self, placement, key, request, first))
+        ):
+            go_on = partial(self._coordinate_put, request, reply, bucket, placement, partition, w)
+            ended_retries.unless_ended(self, question, timeout_ms, reply, partial(go_on, first=first, caught_up=True))
         else:
             self._put_value(request, reply, bucket, placement, key, w, timeout_ms, first, witnesses)
 
@@ -574,6 +583,8 @@ class Coordinator:
         """Store and send the new record: in a batch, or with an operation of its own."""
         uncertain = bool(put.flags & FLAG_REPLACES_ALL) and self.filling.may_lack_writes(put.key)
         replaces_cells = _holds_cells(found[0])
+        if put.result.context.ended and put.placement.coordinates:
+            self.storage.endings.note(put.key, found[0], decode_record(put.body))
         if witnesses is None and not uncertain and not replaces_cells and self._put_batches.takes(put):
             self._put_batches.add(put, w, marker, found[2])
             return

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from quorate.core.causality.endings import attempts_in_doubt
 from quorate.core.errors import StorageError
 from quorate.core.messages import BATCH_REQUESTS_MAX, BATCHED_RECORD_BYTES_MAX, ReadBatch, ReadReply, Status, WriteReply
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
@@ -120,7 +121,7 @@ class GetBatches:
         except (StorageError, msgspec.DecodeError):
             return False
         get.digest, get.body, get.record = stored[0], stored[2], record
-        return not get.bucket.shows_one or len(record.siblings) < 2
+        return len(record.siblings) < 2 or not (get.bucket.shows_one or attempts_in_doubt(record))
 
     def _has_room(self, batch: GetBatch) -> bool:
         return len(batch.requests) < BATCH_REQUESTS_MAX and batch.version == self._coordinator.view.version

@@ -38,6 +38,8 @@ from quorate.core.record import Record, encode_record
 from quorate.core.record_types import TOMBSTONE, Lifetime
 from quorate.core.registers import is_being_written
 from quorate.core.store import Failure, GetRequest, GetResult, got
+from quorate.node.healing.late_attempts import question_about
+from quorate.node.peers.steps import run
 from quorate.node.serving.request_outcomes import RequestOutcomes
 from quorate.node.serving.rules import rules_of
 from quorate.node.storage.commit_queue import no_waiter
@@ -110,6 +112,8 @@ class GetOperation(GetTally):
 
     __slots__ = (
         "answered",
+        "asked_about",
+        "awaits_endings",
         "bucket",
         "coordinator",
         "digest",
@@ -149,6 +153,9 @@ class GetOperation(GetTally):
         self.outcomes = RequestOutcomes(coordinator, read=True) if outcomes is None else outcomes
         self.id = 0
         self.answered = False
+        self.asked_about = ABSENT_DIGEST
+        """The digest of the record about whose attempts the members were asked (`node.healing.late_attempts`)."""
+        self.awaits_endings = False
         self.is_far = False
         """The others are in another region. They send their records at once, and `far_copies` brings them ours."""
         self.fetching: list[int] = []
@@ -453,8 +460,11 @@ class GetOperation(GetTally):
         if self.bucket.serialised and is_being_written(self.merged):
             self._settle()  # The proposer finds out whether the transaction is committed.
             return DONE
-        if record is not None and self.bucket.shows_one and len(record.siblings) > 1:
-            record = resolve_last_write_wins(record, self.coordinator.view.level)
+        if record is not None and len(record.siblings) > 1:
+            record = self._as_shown(record)
+            if self._asks_for_endings(record):
+                self.decided = False
+                return WAIT
         now_ms = self.coordinator.ports.clock.wall_ms()
         result = result_of(record, self.key, now_ms, self.bucket.serialised)
         result = without_unread(self.coordinator, self.key, record, result, now_ms)
@@ -480,6 +490,38 @@ class GetOperation(GetTally):
         if self.id and not self.awaited:
             self.coordinator.peers.requests.close(self.id)
         return DONE
+
+    def _as_shown(self, record: Record) -> Record:
+        """`record` with its losers and ended attempts hidden. The repair passes on the names of the latter."""
+        coordinator, bucket = self.coordinator, self.bucket
+        if bucket.shows_one:
+            record = resolve_last_write_wins(record, coordinator.view.level)
+        if bucket.serialised:
+            return record
+        try:
+            shown = coordinator.storage.endings.applied(self.key, record, bucket.last_write_wins)
+        except StorageError:
+            return record  # The others are asked.
+        if shown is not record:
+            self.merged = encode_record(shown)
+            self.digest = digest_of(self.key, self.merged)
+        return shown
+
+    def _asks_for_endings(self, record: Record) -> bool:
+        """True if the answer waits until the members have been asked about a retry or a second round in `record`."""
+        late_attempts = self.coordinator.late_attempts
+        is_new = not (self.awaits_endings or self.bucket.serialised) and self.asked_about != self.digest
+        if is_new and late_attempts.must_ask(self.key, record):
+            self.asked_about, self.awaits_endings = self.digest, True
+            question, left_ms = question_about(self.key, record), self._remaining_ms()
+            scheduler = self.coordinator.ports.scheduler  # The answers must not come before this get waits.
+            scheduler.call_soon(lambda: run(late_attempts.ask(question, left_ms), self._on_endings))
+        return self.awaits_endings
+
+    def _on_endings(self, is_complete: bool) -> None:
+        self.awaits_endings = False
+        if not self.answered:
+            self._act(self._verdict())
 
     def _shed(self) -> None:
         """There is no room for the record that was read."""

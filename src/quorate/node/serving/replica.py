@@ -15,6 +15,7 @@ import msgspec
 from quorate.core import messages
 from quorate.core.buckets import DEFAULTS
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
+from quorate.core.causality.endings import attempts_in_doubt
 from quorate.core.edits import edited
 from quorate.core.envelope import digest_of, unpack
 from quorate.core.errors import DamagedRecord, Overloaded, PeerError, StorageError
@@ -444,6 +445,8 @@ class Replica:
             if is_being_written(body):
                 return ScannedKey(key, UNKNOWN_DIGEST, True)
             record = decode_record(body)
+            if attempts_in_doubt(record):
+                return ScannedKey(key, UNKNOWN_DIGEST, True)
             if self._view.bucket(bucket).last_write_wins:
                 record = resolve_last_write_wins(record)  # It may be older than the bucket's property.
             return ScannedKey(key, digest, lives(record, now_ms))

@@ -12,10 +12,12 @@ from collections.abc import Callable, Collection, Iterable
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from quorate.core.buckets import majority
+from quorate.core.causality.endings import attempts_in_doubt, siblings_in
 from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS, TIME_MAX
 from quorate.core.errors import StorageError
 from quorate.core.messages import NO_PREVIOUS, Status, TurnAsk, TurnEnd, TurnReply
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
+from quorate.core.record import Record
 from quorate.core.store import Failure
 from quorate.core.turns import FIRST_REGION_ROUND_TRIPS, HOLD_MS, TAKE, Grant, TurnTable
 from quorate.node.view import Placement
@@ -142,7 +144,9 @@ class Turns:
             stored = self._coordinator.storage.records.read_written(key)
         except StorageError:
             return NO_PREVIOUS
-        return ABSENT_DIGEST if stored is None else stored[0]
+        if stored is None:
+            return ABSENT_DIGEST
+        return NO_PREVIOUS if attempts_in_doubt(Record({}, siblings_in(stored[2]))) else stored[0]
 
     def _on_end(self, member: int, message: TurnEnd, age_ms: float) -> None:
         reply = self.end(member, message)

@@ -144,6 +144,10 @@ class CommitQueue:
         self._hints[key] = stored
         self.wait(synced, callback, argument)
 
+    def get_meta(self, key: bytes) -> bytes | None:
+        """A document of the META space, this turn's changes included. Raises `StorageError`."""
+        return self._meta[key] if key in self._meta else self._engine_get(Space.META, key)
+
     def put_meta(self, key: bytes, document: bytes | None) -> None:
         """Queue a document of the META space, or with None its removal, in the same batch as the other changes of this
         turn. To be followed by `wait`, or by one of those."""

@@ -22,6 +22,7 @@ from quorate.core.ports import Clock, Engine, Space
 from quorate.core.record import Actor, Record, encode_record, record_of_peer
 from quorate.core.registers import Merge, joined
 from quorate.node.storage.commit_queue import CommitQueue, no_waiter
+from quorate.node.storage.endings import EndingStore
 from quorate.node.storage.pages import PageStore
 
 log = logging.getLogger(__name__)
@@ -59,7 +60,9 @@ class HintStore:
         bytes_max: int,
         count: Callable[[str], None],
         pages: PageStore,
+        endings: EndingStore,
     ) -> None:
+        self._endings = endings
         self._pages = pages
         self._engine = engine
         self._commits = commits
@@ -112,6 +115,8 @@ class HintStore:
             raise Overloaded("this node's limit for hints is reached", 1_000)
         self._add(home, 0 if old_bytes else 1, growth)
         self._count("hints_kept")
+        if not flags & FLAG_REGISTER:
+            self._endings.note(key, None if old is None else old.record, record, is_hint=True)
         if synced is None:
             synced = bool(flags & messages.FLAG_FSYNC)
         self._commits.put_hint(stored_key, stored, synced, callback, argument)

@@ -26,6 +26,7 @@ from quorate.core.causality.dotted_version_vectors import (
     client_context,
     context_of,
     has_ended,
+    is_later_attempt,
     join_contexts,
     latest_of,
     lists_as_ended,
@@ -44,7 +45,7 @@ from quorate.core.causality.dotted_version_vectors import (
 )
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.causality.late_extensions import spared_strings, with_room
-from quorate.core.causality.retries import RETRIES_LEVEL, time_of_retry
+from quorate.core.causality.retries import ENDINGS_LEVEL, RETRIES_LEVEL, time_of_retry
 from quorate.core.causality.unread import (
     clock_before,
     context_after_put,
@@ -53,7 +54,7 @@ from quorate.core.causality.unread import (
     with_unread,
     without_strings,
 )
-from quorate.core.causality.version_vectors import descends, end_of_block
+from quorate.core.causality.version_vectors import covers, descends, end_of_block
 from quorate.core.causality.write_rules import HEALTHY, Rules
 from quorate.core.cells import has_names
 from quorate.core.changes import EXCHANGE, PATCH, Change
@@ -175,6 +176,19 @@ def _with_origin(made: Coordinated, origin: tuple[int, ...]) -> Coordinated:
     new = winner(record.siblings)
     siblings = [replace(one, deleted=origin) if one is new else one for one in record.siblings]
     return made[0], encode_record(Record(record.clock, siblings, record.cells)), made[2], made[3], made[4]
+
+
+def _as_later_round(made: Coordinated) -> Coordinated:
+    """Give the new sibling in `made` the second number of its block, which shows that it had another dot before."""
+    result, record = made[0], decode_record(made[1])
+    new = winner(record.siblings)
+    if not new.operation or is_later_attempt(new):
+        return made
+    siblings = [replace(one, counter=new.counter + 1) if one is new else one for one in record.siblings]
+    dot, seen = {new.actor: new.counter + 1}, result.context
+    if covers(seen.clock, new.actor, new.counter):
+        result = replace(result, context=replace(seen, clock=seen.clock | dot))
+    return result, encode_record(Record(record.clock | dot, siblings, record.cells)), made[2], made[3], made[4]
 
 
 class NewVersions:
@@ -462,6 +476,8 @@ class NewVersions:
         made = self._add(
             found, name, redo.seen, True, value, own.content_type, kind, expiry_ms, own.operation, False, redo.keeps
         )
+        if self._view.level >= ENDINGS_LEVEL:
+            made = _as_later_round(made)
         return made[0], made[1], made[2], NO_PREVIOUS, False
 
     def _gone_on(self, event: Sibling, marker: int, after: int, known: VersionVector) -> tuple[Sibling, int]:
@@ -475,7 +491,7 @@ class NewVersions:
         own = member_of(actor) == self._member
         used = end_of_block(event.counter) < counter or known.get(actor, 0) >= counter
         if not (vouched and own) or marker > actor or used:
-            actor, counter = self._epochs.mint(), 1
+            actor, counter = self._epochs.mint(), 2 if self._view.level >= ENDINGS_LEVEL else 1  # As `_as_later_round`.
             if not vouched:
                 marker = actor
         time = self._hybrid_clock.tick(self._clock.wall_ms(), after)

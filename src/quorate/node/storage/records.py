@@ -20,6 +20,7 @@ from quorate.core.causality.dotted_version_vectors import (
     resolve_last_write_wins,
     sync,
 )
+from quorate.core.causality.endings import has_list, siblings_in
 from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
 from quorate.core.envelope import digest_of, pack, unpack
 from quorate.core.errors import DamagedRecord, StorageError
@@ -29,10 +30,11 @@ from quorate.core.pages.layout import is_paged
 from quorate.core.ports import Clock
 from quorate.core.quorum.get_tally import ABSENT_DIGEST
 from quorate.core.quorum.second_round import told
-from quorate.core.record import Record, VersionVector, encode_record, record_of_peer
+from quorate.core.record import Record, encode_record, record_of_peer
 from quorate.node.storage.arrivals import NOTHING_KNOWN, Arrivals
 from quorate.node.storage.commit_queue import CommitQueue
 from quorate.node.storage.decoded_records import DecodedRecords
+from quorate.node.storage.endings import EndingStore
 from quorate.node.storage.pages import PageStore
 from quorate.node.storage.recent_operations import RecentOperations
 from quorate.node.storage.record_cache import RecordCache, Stored
@@ -55,6 +57,7 @@ class RecordStore:
         "_clock",
         "_commits",
         "_count",
+        "_endings",
         "_hybrid_clock",
         "_trees",
         "arrivals",
@@ -75,7 +78,9 @@ class RecordStore:
         count: Callable[[str], None],
         recent: RecentOperations,
         pages: PageStore,
+        endings: EndingStore,
     ) -> None:
+        self._endings = endings
         self.pages = pages
         self.recent = recent
         self.arrivals = Arrivals()
@@ -184,6 +189,15 @@ class RecordStore:
         self._cache.put(key, (digest, marker, body))
         self._commits.queue(key, pack(digest, marker, body))
 
+    def note_endings(self, key: bytes, new: Record) -> None:
+        """Call this after reading `key`, and before writing `new` under it (`core.causality.endings`)."""
+        if has_list(new.siblings):
+            try:
+                old = self.previous(key)[0]
+            except StorageError:
+                old = None
+            self._endings.note(key, old, new)
+
     def take_next(self, key: bytes, body: bytes, previous_digest: int) -> bool:
         """Queue a peer's record if it has no cells and directly follows the local one. False: it needs `merge`.
 
@@ -199,6 +213,7 @@ class RecordStore:
         if theirs.cells:
             return False
         self.recent.note_siblings(key, theirs)
+        self.note_endings(key, theirs)
         self.queue(key, body, 0 if stored is None else stored[1], previous_digest)
         return True
 
@@ -224,7 +239,7 @@ class RecordStore:
         instead. `is_record`: `body` was made of the record before and need not be decoded to be trusted.
         `may_wait`: raise `LongMerge` rather than hold up the node.
         """
-        theirs = None if is_record else record_of_peer(body)
+        theirs = None if is_record and not has_list(siblings_in(body)) else record_of_peer(body)
         if theirs is not None and is_paged(theirs):
             self.pages.require(key, theirs)
         try:
@@ -234,10 +249,11 @@ class RecordStore:
         if previous_digest == (stored[0] if stored is not None else ABSENT_DIGEST):
             if theirs is not None:
                 self.recent.note_siblings(key, theirs)
+                self.note_endings(key, theirs)
             self.write(key, body, stored[1] if stored is not None else 0, synced, callback, argument, previous_digest)
             return
         if stored is None:
-            self._note_merged(key, NOTHING_KNOWN, theirs or record_of_peer(body))
+            self._note_merged(key, None, theirs or record_of_peer(body))
             self.write(key, body, 0, synced, callback, argument, ABSENT_DIGEST)
             return
         if may_wait and theirs is not None and theirs.cells:
@@ -274,13 +290,15 @@ class RecordStore:
             self._commits.wait(synced, callback, argument)
             return
         mine = self._readable(key, mine_body)
-        self._note_merged(key, NOTHING_KNOWN if mine is None else mine.clock, theirs)
+        self._note_merged(key, mine, theirs)
         if mine is None:
             self.write(key, body, 0, synced, callback, argument, replaced)
             return
         merged = self.pages.synced(key, mine, theirs) if mine.cells or theirs.cells else sync(mine, theirs)
         if last_write_wins:
             merged = resolve_last_write_wins(merged, self.recent.level())
+        merged = self._endings.applied(key, merged, last_write_wins)
+        self._endings.note(key, mine, merged)
         if contested is not None:
             known_before = self.arrivals.known_before(key, theirs) if mine.cells else None
             found = told(flags, theirs, merged, mine_body, last_write_wins, mine, known_before)
@@ -299,7 +317,10 @@ class RecordStore:
         merged_body = body if merged is theirs else encode_record(merged)
         self.write(key, merged_body, marker, synced, callback, argument, replaced)
 
-    def _note_merged(self, key: bytes, known: VersionVector, theirs: Record) -> None:
+    def _note_merged(self, key: bytes, mine: Record | None, theirs: Record) -> None:
+        if mine is None:
+            self._endings.note(key, None, theirs)
+        known = NOTHING_KNOWN if mine is None else mine.clock
         self.recent.note_merged(key, known, theirs)
         self.arrivals.note(key, known, theirs)
 

@@ -13,6 +13,7 @@ from quorate.node.fence import Fence
 from quorate.node.ports import Ports
 from quorate.node.storage.commit_queue import CommitQueue
 from quorate.node.storage.emptied_note import EmptiedNote
+from quorate.node.storage.endings import EndingStore
 from quorate.node.storage.epochs import Epochs
 from quorate.node.storage.hints import HintStore
 from quorate.node.storage.lone_spans import LoneSpans
@@ -38,6 +39,7 @@ class Storage:
         "cache",
         "commits",
         "emptied",
+        "endings",
         "epochs",
         "first_actor",
         "hints",
@@ -62,7 +64,7 @@ class Storage:
         on_failure: Callable[[StorageError], None],
     ) -> None:
         """`on_failure`: the disk has failed. Raises `StorageError`."""
-        engine, clock, options, limit = ports.engine, ports.clock, ports.options, ports.options.hints_bytes_max
+        engine, clock, options = ports.engine, ports.clock, ports.options
         self._view = view
         self.commits = CommitQueue(engine, ports.scheduler, on_failure)
         self.stamps, self.receipts = StampStore(engine, self.commits), ReceiptStore(ports, self.commits)
@@ -86,10 +88,16 @@ class Storage:
         self.first_actor = 0
         """While writes are lone: they must not continue an older actor than this. Otherwise 0."""
         self.lone_spans = LoneSpans(ports, view, self)
-        self.began_empty = is_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
+        self.began_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
+        self._open_records(ports, view)
+
+    def _open_records(self, ports: Ports, view: ClusterView) -> None:
+        engine, clock, options, is_empty = ports.engine, ports.clock, ports.options, self.began_empty
         self.pages = PageStore(self.commits, clock, ports.count)
+        self.endings = EndingStore(engine, self.commits, lambda: view.level)
         self.records = RecordStore(
             pages=self.pages,
+            endings=self.endings,
             commits=self.commits,
             cache=self.cache,
             trees=self.trees,
@@ -102,7 +110,13 @@ class Storage:
         self.emptied = EmptiedNote(engine, view)
         self.withheld = Withheld(ports, view, self.registers.traced)
         self.hints = HintStore(
-            pages=self.pages, engine=engine, commits=self.commits, clock=clock, bytes_max=limit, count=ports.count
+            pages=self.pages,
+            engine=engine,
+            commits=self.commits,
+            clock=clock,
+            bytes_max=options.hints_bytes_max,
+            endings=self.endings,
+            count=ports.count,
         )
 
     def merge(self, key: bytes, body: bytes, bucket: BucketView, callback: CommitCallback, argument: Any) -> None:

@@ -27,8 +27,9 @@ import msgspec
 from quorate.adapters.storage.readable import END, Gap, readable_pairs
 from quorate.adapters.storage.snapshot import Snapshot
 from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins
+from quorate.core.causality.endings import with_names_restored
 from quorate.core.envelope import unpack
-from quorate.core.errors import DamagedRecord
+from quorate.core.errors import DamagedRecord, StorageError
 from quorate.core.hints import split_hint_key, unpack_hint
 from quorate.core.intents import restored
 from quorate.core.keyspace import bucket_name, canonical_name, prefix_end, slot_of_name, split_storage_key, storage_key
@@ -39,8 +40,9 @@ from quorate.core.pages.missing import PagesMissing
 from quorate.core.pages.page_set import PAGES, PageSet
 from quorate.core.ports import Space
 from quorate.core.record import Record, decode_record, encode_record
-from quorate.core.record_types import KeyName
+from quorate.core.record_types import Ending, KeyName
 from quorate.core.registers import joined, may_have_pending
+from quorate.node.storage.endings import ENDINGS, endings_in
 from quorate.server.backups.pages import BackupPages
 from quorate.server.backups.parts import Backup
 
@@ -59,6 +61,13 @@ def _resolved(body: bytes) -> bytes:
     except msgspec.DecodeError:
         return body  # Reported where it is used.
     return encode_record(resolve_last_write_wins(record)) if len(record.siblings) > 1 else body
+
+
+def _may_have_endings(snapshot: Snapshot) -> bool:
+    try:
+        return next(iter(snapshot.scan(Space.META, ENDINGS, prefix_end(ENDINGS))), None) is not None
+    except StorageError:
+        return True
 
 
 def _hinted(key: bytes, stored: bytes) -> StoredRecord:
@@ -80,6 +89,7 @@ class BackupReader:
         self._tables = [part.cluster().read_table() for part in backup.readable.values()]
         self._snapshots = {node: Snapshot(backup.store_of(node), damaged=True) for node in backup.readable}
         self._stored_pages = BackupPages(self._snapshots.values())
+        self._with_endings = [one for one in self._snapshots.values() if _may_have_endings(one)]
         self._pages = PageSet()
         """Of the key that is being read. Merges and intents add to them."""
 
@@ -104,12 +114,30 @@ class BackupReader:
                 except PagesMissing:
                     self._note_lost(key)
                     continue
+            if self._with_endings:
+                body = self._without_ended_attempts(key, body, shows_one)  # noqa: PLW2901
             if not body.startswith(_NEVER_WRITTEN, 1):
                 yield key if named == prefix else named + key[len(prefix) :], _resolved(body) if shows_one else body
 
     def pages(self, body: bytes) -> Iterator[bytes]:
         """The encoded pages of the record that `records` has just given, children first."""
         return self._stored_pages.below(self._pages, roots_in(body))
+
+    def _without_ended_attempts(self, key: bytes, body: bytes, shows_one: bool) -> bytes:
+        """The parts may be from two sides of a partition, which had not compared their retries yet."""
+        try:
+            record = decode_record(body)
+        except msgspec.DecodeError:
+            return body  # Reported where it is used.
+        shown = with_names_restored(record, partial(self._endings, key), shows_one)
+        return body if shown is record else encode_record(shown)
+
+    def _endings(self, key: bytes, operation: int) -> list[Ending]:
+        found: list[Ending] = []
+        for snapshot in self._with_endings:
+            with suppress(StorageError):  # Other parts have them too.
+                found += endings_in(partial(snapshot.get, Space.META), key, operation)
+        return found
 
     def _pages_of(self, key: bytes) -> PageSet:
         if self._pages.key != key:

@@ -16,7 +16,7 @@ from quorate.core.quorum import second_round
 from quorate.core.record import Record, decode_record, encode_record
 from quorate.core.store import Failure, GetRequest, GetResult, LifetimeRequest, LifetimeResult, PutRequest, PutResult
 from quorate.node.serving.coordinator import Coordinator
-from quorate.node.storage import new_versions, records
+from quorate.node.storage import endings, new_versions, records
 from quorate.node.storage.epochs import Epochs
 from quorate.node.storage.new_versions import Coordinated, NewVersions
 from quorate_testing.sim.mutants.patches import Patches
@@ -101,6 +101,17 @@ def no_attempt_ends_with_another(patches: Patches) -> None:
 )
 def a_write_names_no_operation(patches: Patches) -> None:
     patches.replace(dotted_version_vectors, "NAMED_OPERATIONS_LEVEL", FEATURE_LEVEL_MAX + 1)
+
+
+@mutant(
+    "Nodes store no endings, so a retry returns once its key's list has dropped its name.",
+    ("Z",),
+    SimOptions(seconds=10, keys=1, clients=4, faults=("partition", "one way")),
+    "a retry must wait behind a partition while its first attempt is replaced many times",
+    unseen_because="the clients on the retry's side soon replace it too; a scenario covers it",
+)
+def nodes_store_no_endings(patches: Patches) -> None:
+    patches.replace(endings, "new_endings", lambda old, new: [])
 
 
 @mutant("Changing a lifetime writes the value again.", ("Z",))

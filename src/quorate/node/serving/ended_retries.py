@@ -1,0 +1,73 @@
+"""Stops a retry from replacing the writes that have replaced its first attempt, if their list has dropped its name.
+
+A replica has proofs about its own record (`repeats`). There are none about a fallback's hint, or about what other nodes
+report before a second round. So the coordinator asks for an ending (`core.causality.endings`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from quorate.core.causality.endings import covered
+from quorate.core.causality.retries import ENDINGS_LEVEL, may_have_dropped
+from quorate.core.errors import StorageError
+from quorate.core.operations import FORGOTTEN, shows
+from quorate.core.record import decode_record
+from quorate.core.store import Failure, PutReply, PutRequest
+from quorate.node.healing.late_attempts import Question
+from quorate.node.peers.steps import run
+from quorate.node.serving.repeats import is_repeat
+from quorate.node.storage.new_versions import FirstRound
+from quorate.node.view import Placement
+
+if TYPE_CHECKING:
+    from quorate.node.serving.coordinator import Coordinator
+
+_INTERRUPTED: Final = "an earlier attempt may have been done, and the search for it was interrupted; retry later"
+
+
+def question_before(
+    coordinator: Coordinator, placement: Placement, key: bytes, request: PutRequest, first: FirstRound | None
+) -> Question | None:
+    """What to ask before `request`, or before the second round after `first`. None: nothing."""
+    if coordinator.view.level < ENDINGS_LEVEL:
+        return None
+    if first is not None:
+        body, told, _ = first
+        if not may_have_dropped(told.ended):
+            return None
+        own = decode_record(body).siblings[0]
+        return Question(key, told.clock, [own.operation]) if own.operation in own.ended else None
+    if placement.coordinates or not is_repeat(request):
+        return None
+    try:
+        held = coordinator.storage.hints.held(placement.homes, key)[0]
+    except StorageError:
+        return None  # The put reports it.
+    if held is None or shows(held, request.operation) or not any(may_have_dropped(one.ended) for one in held.siblings):
+        return None
+    return Question(key, held.clock, [request.operation])
+
+
+def unless_ended(
+    coordinator: Coordinator, question: Question, timeout_ms: int, reply: PutReply, go_on: Callable[[int], None]
+) -> None:
+    """Call `go_on` with the time that is left, or else `reply` with an unknown outcome."""
+    clock, version = coordinator.ports.clock, coordinator.view.version
+    ends_ms = clock.monotonic_ms() + timeout_ms
+
+    def on_answers(is_complete: bool) -> None:
+        left_ms = int(ends_ms - clock.monotonic_ms())
+        refusal = _INTERRUPTED if left_ms <= 0 or coordinator.view.version != version else ""
+        try:
+            if covered(coordinator.storage.endings.of(question.key, question.operations[0]), question.clock):
+                refusal = FORGOTTEN
+        except StorageError:
+            refusal = _INTERRUPTED
+        if refusal:
+            reply(coordinator.load.put_failed(Failure("unknown", refusal)))
+        else:
+            go_on(left_ms)
+
+    run(coordinator.late_attempts.ask(question, timeout_ms), on_answers)

@@ -1,0 +1,280 @@
+"""A put is stored on one side of a partition, and its retry on the other. The first side reads and replaces the value,
+and goes on writing. The key remembered sixteen such writes, so the retry then brought the value back."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.core.causality.write_rules import EXPIRED_KEPT_MS
+from quorate.core.keyspace import prefix_end
+from quorate.core.limits import ENDED_MAX
+from quorate.core.messages import EndingsAsk
+from quorate.core.ports import Space
+from quorate.core.record_types import EMPTY_CONTEXT
+from quorate.core.store import Failure, PutResult
+from quorate.node.healing import late_attempts
+from quorate.node.storage.endings import ENDINGS, IN_DOUBT
+from tests.regressions.test_quick_generations_drop_a_prolonged_value import EU, US, Regions
+from tests.regressions.test_second_round_undoes_an_edit import PUTS, SlowLinks
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.node.serving.test_resets_and_lifetimes import Cluster
+
+KEY = b"{k}"
+PUT = 25
+WRITES = 2 * ENDED_MAX
+KINDS = ["siblings", "lww"]
+SIDES = ["replica", "fallbacks"]
+
+
+class Split(Cluster):
+    """Five nodes in two groups. `near` has a replica and a fallback, or two fallbacks.
+
+    The clocks of `far` are ahead, so that its retry would win by time.
+    """
+
+    def __init__(self, conflicts: str = "siblings", side: str = "replica", level: int = 9) -> None:
+        MembershipCluster.__init__(self, 5, anti_entropy=True, level=level)
+        self.world.run(3_000)
+        self.call(1, f"KV.BUCKET b conflicts={conflicts}")
+        self.world.run(1_000)
+        replicas, fallbacks = self.preference_list(KEY)
+        self.near = [replicas[2], fallbacks[0]] if side == "replica" else fallbacks
+        self.far = [one for one in replicas + fallbacks if one not in self.near]
+        self.asked = 0
+        for node in self.far:
+            self.ports[node].skew_ms = 20_000
+        self.part(*self.near)
+
+    def transmit(self, sender, target, message) -> None:
+        if isinstance(message, EndingsAsk):
+            self.asked += 1
+        super().transmit(sender, target, message)
+
+    def retry(self, node: int, operation: int = PUT, **more: object) -> PutResult | Failure:
+        return self.put(node, KEY, b"old", operation=operation, repeated=True, age_ms=500, **more)
+
+    def put_on_both_sides(self, operation: int = PUT, **more: object) -> None:
+        assert isinstance(self.put(self.near[0], KEY, b"old", operation=operation, **more), PutResult)
+        assert isinstance(self.retry(self.far[0], operation, **more), PutResult)
+
+    def shown(self) -> set[tuple[bytes, ...]]:
+        return {tuple(self.values(node, KEY, r=3)) for node in self.running()}
+
+    def shown_after_heal(self) -> set[tuple[bytes, ...]]:
+        self.heal()
+        self.world.run(5_000)
+        return self.shown()
+
+    def heal_until_they_meet(self) -> None:
+        """Stop as soon as a replica on the far side holds the writes of both."""
+        self.heal()
+        self.run_until(lambda: b"new" in self.bodies(KEY)[self.far[0] - 1], "the hint is delivered", step_ms=1)
+
+    def rows(self, prefix: bytes) -> int:
+        engines = [self.nodes[node].ports.engine for node in self.running()]
+        return sum(len(list(engine.scan(Space.META, prefix, prefix_end(prefix)))) for engine in engines)
+
+
+@pytest.fixture
+def no_background(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(late_attempts, "_PASS_INTERVAL_MS", EXPIRED_KEPT_MS)
+
+
+def update(cluster: MembershipCluster, node: int, times: int = WRITES) -> None:
+    for number in range(times):
+        context = cluster.get(node, KEY).context
+        assert isinstance(cluster.put(node, KEY, b"new", context, operation=1_000 + number), PutResult)
+
+
+def replaced(conflicts: str = "siblings", side: str = "replica", level: int = 9) -> Split:
+    cluster = Split(conflicts, side, level)
+    cluster.put_on_both_sides()
+    update(cluster, cluster.near[0])
+    return cluster
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+@pytest.mark.parametrize("side", SIDES)
+def test_the_value_stays_replaced(conflicts: str, side: str) -> None:
+    cluster = replaced(conflicts, side)
+    assert cluster.shown_after_heal() == {(b"new",)}
+    assert len(set(cluster.bodies(KEY)) - {None}) == 1
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+@pytest.mark.parametrize(
+    ("line", "reply"),
+    [
+        ("GET b:{k}", b"new"),
+        ("GETDEL b:{k}", b"new"),
+        ("APPEND b:{k} +; GET b:{k}", b"new+"),
+        ("GETEX b:{k} EX 99", b"new"),
+        ("RENAME b:{k} b:{k}2; GET b:{k}2", b"new"),
+    ],
+)
+@pytest.mark.usefixtures("no_background")
+def test_no_command_sees_it_before_the_background_has_asked(conflicts: str, line: str, reply: bytes) -> None:
+    cluster = replaced(conflicts, "fallbacks")
+    cluster.heal()
+    cluster.world.run(5_000)
+    assert cluster.call(cluster.far[0], line) == reply
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_a_deleted_key_stays_deleted(conflicts: str) -> None:
+    cluster = replaced(conflicts)
+    assert cluster.call(cluster.near[0], "DEL b:{k}") == 1
+    assert cluster.shown_after_heal() == {()}
+
+
+@pytest.mark.usefixtures("no_background")
+def test_an_expired_key_is_not_listed() -> None:
+    cluster = replaced("lww", "fallbacks")
+    near = cluster.near[0]
+    assert isinstance(cluster.put(near, KEY, b"new", cluster.get(near, KEY).context, ttl_ms=10), PutResult)
+    cluster.heal()
+    cluster.world.run(5_000)
+    assert cluster.call(cluster.far[0], "KEYS b:*") == []
+
+
+@pytest.mark.parametrize("edit", ["APPEND b:{k} +", "GETSET b:{k} +", "GETDEL b:{k}"])
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_edits_and_takes_replace_it_too(conflicts: str, edit: str) -> None:
+    cluster = Split(conflicts)
+    cluster.near, cluster.far = cluster.far, cluster.near
+    cluster.ports[cluster.far[0]].skew_ms = 40_000
+    cluster.put_on_both_sides()
+    for number in range(WRITES):
+        assert not isinstance(cluster.call(cluster.near[0], edit), Exception)
+        cluster.put(cluster.near[0], KEY, b"new", operation=1_000 + number)
+    cluster.call(cluster.near[0], "SET b:{k} new")
+    assert cluster.shown_after_heal() == {(b"new",)}
+
+
+def test_one_write_replaces_more_siblings_than_it_can_name() -> None:
+    cluster = Split()
+    for operation in range(1, WRITES):
+        cluster.put_on_both_sides(operation, context=EMPTY_CONTEXT)
+    update(cluster, cluster.near[0], 1)
+    assert cluster.shown_after_heal() == {(b"new",)}
+
+
+@pytest.mark.parametrize(("conflicts", "values"), [("siblings", (b"new", b"old")), ("lww", (b"old",))])
+def test_a_retry_without_a_first_attempt_stays(conflicts: str, values: tuple[bytes, ...]) -> None:
+    cluster = Split(conflicts)
+    cluster.put(cluster.near[0], KEY, b"other", operation=PUT + 1)
+    assert isinstance(cluster.retry(cluster.far[0]), PutResult)
+    update(cluster, cluster.near[0])
+    assert cluster.shown_after_heal() == {values}
+    cluster.world.run(5_000)
+    asked = cluster.asked
+    assert cluster.shown() == {values}
+    assert cluster.asked == asked and not cluster.rows(IN_DOUBT)
+
+
+@pytest.mark.parametrize("side", SIDES)
+@pytest.mark.parametrize("lost", [0, 1])
+def test_one_disk_of_those_that_stored_the_write_is_enough(side: str, lost: int) -> None:
+    cluster = replaced("siblings", side)
+    for node in cluster.near:
+        cluster.kill(node)
+    cluster.come_back(cluster.near[1 - lost])
+    cluster.heal()
+    cluster.world.run(5_000)
+    assert {tuple(cluster.values(node, KEY)) for node in cluster.running()} == {(b"new",)}
+
+
+def test_the_replicas_keep_asking_until_the_fallbacks_are_back() -> None:
+    cluster = replaced("siblings", "fallbacks")
+    cluster.heal_until_they_meet()
+    for node in cluster.nodes.copy():
+        cluster.kill(node)
+    cluster.come_back(*cluster.far)
+    cluster.world.run(3_000)
+    cluster.come_back(*cluster.near)
+    cluster.world.run(5_000)
+    for node in cluster.near:
+        cluster.kill(node)
+    assert cluster.shown() == {(b"new",)}
+
+
+@pytest.mark.parametrize(
+    ("before", "after"), [("siblings", "lww"), ("siblings", "none"), ("lww", "none"), ("lww", "siblings")]
+)
+@pytest.mark.usefixtures("no_background")
+def test_a_change_of_conflicts_keeps_the_later_value(before: str, after: str) -> None:
+    cluster = replaced(before, "fallbacks")
+    cluster.heal_until_they_meet()
+    assert not isinstance(cluster.call(cluster.far[0], f"KV.BUCKET b conflicts={after}"), Exception)
+    cluster.until_steady()
+    assert cluster.shown() == {(b"new",)}
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_a_fallback_does_not_apply_the_retry_over_the_later_writes(conflicts: str) -> None:
+    cluster = Split(conflicts, "fallbacks")
+    cluster.put(cluster.near[0], KEY, b"old", operation=PUT)
+    update(cluster, cluster.near[0])
+    assert cluster.retry(cluster.near[1]).kind == "unknown"
+    assert cluster.values(cluster.near[0], KEY) == [b"new"]
+    assert isinstance(cluster.retry(cluster.near[1], PUT + 1), PutResult)
+
+
+def test_between_healthy_regions() -> None:
+    cluster = Regions()
+    cluster.between_regions_ms = 400
+    assert isinstance(cluster.put(EU, KEY, b"old", operation=PUT), PutResult)
+    assert isinstance(cluster.put(US, KEY, b"old", operation=PUT, repeated=True, age_ms=50), PutResult)
+    update(cluster, EU)
+    for _ in range(20):
+        cluster.world.run(100)
+        assert cluster.values(EU, KEY) == [b"new"]
+    assert cluster.values(US, KEY) == [b"new"]
+
+
+def cross_a_second_round(cluster: SlowLinks, line: str, writes: int) -> list[list[bytes]]:
+    """The value of the put `line` is read and replaced while its second round waits. Returns what each node reads."""
+    (editor, other, setter), (fallback,) = cluster.preference_list(KEY)
+    cluster.waiting = {link: [] for node in (editor, other, fallback) for link in ((setter, node), (node, setter))}
+    cluster.begin(setter, line)
+    assert cluster.call(other, "SET b:{k} u") == b"OK"
+    for node in (other, editor):
+        cluster.deliver(setter, node)
+        cluster.waiting[setter, node] = []
+    cluster.deliver(editor, setter)
+    cluster.part(setter)
+    cluster.waiting.clear()
+    assert cluster.values(editor, KEY) == [b"u", b"v"]
+    update(cluster, editor, writes)
+    cluster.heal()
+    cluster.world.run(5_000)
+    return [cluster.values(node, KEY, r=3) for node in cluster.nodes]
+
+
+@pytest.mark.parametrize("line", PUTS)
+def test_a_second_round_stays_replaced_too(line: str) -> None:
+    assert cross_a_second_round(SlowLinks("siblings"), line, WRITES) == [[b"new"]] * 4
+
+
+def test_a_list_full_of_ids_has_room_for_the_name_of_a_second_round() -> None:
+    cluster = SlowLinks("siblings")
+    for operation in range(1, WRITES):
+        cluster.call(cluster.first, f"KV.PUT b:{{k}} x OP {operation}; GETDEL b:{{k}}")
+    cluster.world.run(100)
+    assert cross_a_second_round(cluster, PUTS[0], 1) == [[b"new"]] * 4
+
+
+@pytest.mark.slow
+def test_endings_outlast_a_long_partition_and_are_removed_after_it() -> None:
+    cluster = replaced("siblings", "fallbacks")
+    cluster.world.run(2 * EXPIRED_KEPT_MS)
+    cluster.heal()
+    cluster.world.run(2 * EXPIRED_KEPT_MS + 10_000)
+    assert cluster.rows(ENDINGS) == cluster.rows(IN_DOUBT) == 0
+    assert cluster.shown() == {(b"new",)}
+
+
+def test_below_level_9_nothing_new_is_stored_or_sent() -> None:
+    cluster = replaced(level=8)
+    assert cluster.shown_after_heal() == {(b"new", b"old")}
+    assert cluster.asked == cluster.rows(ENDINGS) == cluster.rows(IN_DOUBT) == 0
