@@ -6,6 +6,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.core.causality.write_rules import EXPIRED_KEPT_MS
+from quorate.core.errors import StorageError
 from quorate.core.keyspace import prefix_end
 from quorate.core.limits import ENDED_MAX
 from quorate.core.messages import EndingsAsk
@@ -80,9 +81,9 @@ def no_background(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(late_attempts, "_PASS_INTERVAL_MS", EXPIRED_KEPT_MS)
 
 
-def update(cluster: MembershipCluster, node: int, times: int = WRITES) -> None:
+def update(cluster: MembershipCluster, node: int, times: int = WRITES, r: int = 0) -> None:
     for number in range(times):
-        context = cluster.get(node, KEY).context
+        context = cluster.get(node, KEY, r).context
         assert isinstance(cluster.put(node, KEY, b"new", context, operation=1_000 + number), PutResult)
 
 
@@ -262,6 +263,72 @@ def test_a_list_full_of_ids_has_room_for_the_name_of_a_second_round() -> None:
         cluster.call(cluster.first, f"KV.PUT b:{{k}} x OP {operation}; GETDEL b:{{k}}")
     cluster.world.run(100)
     assert cross_a_second_round(cluster, PUTS[0], 1) == [[b"new"]] * 4
+
+
+@pytest.mark.parametrize("line", PUTS)
+def test_a_second_round_does_not_overwrite_the_writes_that_replaced_its_value(line: str) -> None:
+    cluster = SlowLinks("lww")
+    (editor, other, setter), (fallback,) = cluster.preference_list(KEY)
+    cluster.waiting = {link: [] for node in (editor, other, fallback) for link in ((setter, node), (node, setter))}
+    put = cluster.begin(setter, line)
+    cluster.deliver(setter, editor)
+    update(cluster, editor, ENDED_MAX + 4, r=1)
+    cluster.deliver(setter, other)
+    cluster.deliver(other, setter)
+    for link in list(cluster.waiting):
+        cluster.deliver(*link)
+    cluster.world.run(5_000)
+    assert "UNKNOWN" in str(put.replies()[0]) and cluster.values(setter, KEY, r=3) == [b"new"]
+
+
+def test_a_write_that_loses_by_time_keeps_its_names() -> None:
+    cluster = Split("lww")
+    near, far, alone = cluster.near[0], cluster.far[0], cluster.far[2]
+    cluster.part(alone)
+    cluster.put(near, KEY, b"old", operation=PUT)
+    cluster.put(near, KEY, b"new", cluster.get(near, KEY).context)
+    cluster.put(far, KEY, b"new")
+    assert isinstance(cluster.retry(alone, w=1), PutResult)
+    cluster.heal()
+    for node in set(cluster.nodes) - {alone}:
+        cluster.cut(alone, node)
+    cluster.world.run(5_000)
+    assert cluster.shown_after_heal() == {(b"new",)}
+
+
+def test_increments_beside_a_retry_do_not_ask_again() -> None:
+    cluster = Split("lww")
+    cluster.put(cluster.near[0], KEY, b"other", operation=PUT + 1)
+    cluster.put(cluster.far[0], KEY, b"5", operation=PUT, repeated=True, age_ms=5)
+    update(cluster, cluster.near[0])
+    assert cluster.shown_after_heal() == {(b"5",)}
+    asked = cluster.asked
+    assert cluster.call(cluster.far[0], "INCR b:{k}; INCR b:{k}; wait 1000; INCR b:{k}") == 8
+    assert cluster.asked == asked
+
+
+@pytest.mark.usefixtures("no_background")
+def test_a_node_that_cannot_store_the_answers_asks_again() -> None:
+    cluster = replaced("lww", "fallbacks")
+    cluster.heal()
+    cluster.world.run(5_000)
+    cluster.engines[cluster.far[0]].failure = StorageError("broken")
+    assert [cluster.values(cluster.far[0], KEY) for _ in range(3)] == [[b"new"]] * 3
+
+
+@pytest.mark.slow
+def test_endings_stay_while_a_hint_holds_the_retry() -> None:
+    cluster = Split("siblings", "fallbacks")
+    cluster.near, cluster.far = cluster.far, cluster.near
+    cluster.put_on_both_sides()
+    update(cluster, cluster.near[0])
+    for free, wait_ms in (0.0, 3 * EXPIRED_KEPT_MS), (0.5, 60_000):
+        for node in cluster.near:
+            cluster.engines[node].free = free
+        cluster.world.run(15_000)
+        cluster.heal()
+        cluster.world.run(wait_ms)
+    assert cluster.shown() == {(b"new",)}
 
 
 @pytest.mark.slow

@@ -105,7 +105,7 @@ ENDINGS_ASKED_MAX: Final = 1_024
 ENDINGS_ANSWERS_MAX: Final = 16_384
 """For how many keys a node remembers which members have answered."""
 ENDINGS_CHUNK_ROWS: Final = 512
-"""In one step of their removal."""
+"""That the background reads in one step."""
 ARRIVALS_MAX: Final = 4_096
 """For how many newly merged values a replica remembers its earlier clock, at least (`node.storage.arrivals`)."""
 REGISTER_OPERATIONS_MAX: Final = 64

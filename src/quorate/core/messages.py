@@ -746,6 +746,12 @@ class EndingsAsk(_Message, frozen=True, tag=233):
     operations: Annotated[list[Hash], Meta(max_length=ENDINGS_ASKED_MAX)]
 
 
+class BacklogAsk(_Message, frozen=True, tag=235):
+    """Could you be holding back an old attempt? If so, the `EndingsReply` is `NOT_READY`. From feature level 9."""
+
+    id: Count
+
+
 class EndingsReply(_Reply, frozen=True, tag=234):
     endings: Annotated[list[Ending], Meta(max_length=2 * ENDINGS_ASKED_MAX)] = []
 
@@ -1058,6 +1064,7 @@ Message = (
     | ReceiptsAsk
     | ReceiptsReply
     | EndingsAsk
+    | BacklogAsk
     | EndingsReply
     | Stopping
     | DroppedAsk

@@ -15,6 +15,7 @@ from quorate.core.causality.beaten import is_beaten, unbeaten
 from quorate.core.causality.cells import place_of
 from quorate.core.causality.dotted_version_vectors import (
     NAMED_PUTS_LEVEL,
+    as_listed,
     context_of,
     latest_of,
     own_expiry_ms,
@@ -261,7 +262,7 @@ class CellEvent:
         record = Record(self._record.clock, self._record.siblings)
         seen = context_of(record)
         if self.names_taken():
-            seen = replace(seen, ended=(*seen.ended, *self.taken))
+            seen = replace(seen, ended=(*seen.ended, *as_listed(self.taken, self.level)))
         new = update(record, seen, self.actor, self.time, value, content_type, kind, expiry_ms, 0).siblings[0]
         return with_needed_retries(new, self.now_ms, self._rules)
 
@@ -270,7 +271,8 @@ class CellEvent:
         shown = unbeaten(siblings)
         if all(one.kind == TOMBSTONE for one in shown):
             return [self._new_sibling(b"", "", TOMBSTONE, 0)]
-        return [replace(one, ended=latest_of((*one.ended, *self.taken))) if one in shown else one for one in siblings]
+        names = as_listed(self.taken, self.level)
+        return [replace(one, ended=latest_of((*one.ended, *names))) if one in shown else one for one in siblings]
 
     def names_taken(self) -> bool:
         return bool(self.taken) and self._names_puts()

@@ -267,7 +267,7 @@ def _short_list(once: tuple[int, ...]) -> tuple[int, ...]:
         return once
     derived = [one for one in once if is_derived(one)]
     spared = [one for one in derived if names_operation(one)][-READ_OPERATIONS_MIN:]
-    dropped = [one for one in derived[:-1] if one not in spared][: len(once) - ENDED_MAX]
+    dropped = [one for one in derived if one not in spared][: len(once) - ENDED_MAX]
     gone = {*dropped, *spared}
     kept = {*[one for one in once if one not in gone][-ENDED_MAX:], *spared}
     return tuple([one for one in once if one in kept])
@@ -290,6 +290,13 @@ def name_of_dot(actor: Actor, counter: int) -> int:
 def name_of_operation(operation: int) -> int:
     """Ends all attempts at a write, as its id does. But in `Sibling.ended` it does not push out the ids of retries."""
     return _OPERATION_PREFIX << _NAME_BITS | xxh3_64_intdigest(b"", operation) >> 64 - _NAME_BITS
+
+
+def as_listed(names: list[int], level: int) -> list[int]:
+    """From `ENDINGS_LEVEL`, the name of a dot gets an operation's name, for which a list of ids has room."""
+    if level < ENDINGS_LEVEL:
+        return names
+    return [name_of_operation(one) if one >> _NAME_BITS == _DOT_PREFIX else one for one in names]
 
 
 def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool, level: int) -> list[int]:
@@ -324,7 +331,7 @@ def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write
                 names.append(name_of_dot(actor, counter))
     if lacks_one and level >= NAMED_OPERATIONS_LEVEL:
         names += map(name_of_operation, seen.operations)
-    return replace(seen, ended=latest_of((*seen.ended, *names))) if names else seen
+    return replace(seen, ended=latest_of((*seen.ended, *as_listed(names, level)))) if names else seen
 
 
 def _is_recent(time: int, now_ms: int) -> bool:
@@ -623,7 +630,7 @@ def representatives(siblings: list[Sibling]) -> list[Sibling]:
     (`Sibling.ended`), it stands for each attempt at it.
 
     Writes that were retried side by side may have put an end to each other. So the later are asked before the earlier,
-    and one that has been ended by then ends nothing. Somebody is always left.
+    and one that has been ended by then comes last. It cannot end its own representative, so one is always left.
 
     For a sibling that is `beaten`, readers go by the winner.
     """
@@ -643,18 +650,27 @@ def _representatives(siblings: list[Sibling]) -> list[Sibling]:
             chosen[sibling.operation] = sibling
     ends: dict[int, Sibling] = {}
     if any(sibling.ends for sibling in siblings):
+        hidden: list[Sibling] = []
         for sibling in sorted(siblings, key=_time_and_dot, reverse=True):
-            if sibling.operation not in ends:
-                ended = _ends_among(sibling, siblings)
-                ends.update({one: sibling for one in ended if one != sibling.operation and one not in ends})
-    found = []
-    for sibling in siblings:
-        representative = chosen.get(sibling.operation, sibling)
-        while representative.operation in ends:
-            ending = ends[representative.operation]
-            representative = chosen.get(ending.operation, ending)
-        found.append(representative)
-    return found
+            if sibling.operation in ends:
+                hidden.append(sibling)
+            else:
+                _note_ends(sibling, siblings, sibling.operation, ends)
+        for sibling in hidden:
+            _note_ends(sibling, siblings, _representative(sibling, chosen, ends).operation, ends)
+    return [_representative(sibling, chosen, ends) for sibling in siblings]
+
+
+def _note_ends(ending: Sibling, siblings: list[Sibling], spared: int, ends: dict[int, Sibling]) -> None:
+    ends.update({one: ending for one in _ends_among(ending, siblings) if one != spared and one not in ends})
+
+
+def _representative(sibling: Sibling, chosen: dict[int, Sibling], ends: dict[int, Sibling]) -> Sibling:
+    representative = chosen.get(sibling.operation, sibling)
+    while representative.operation in ends:
+        ending = ends[representative.operation]
+        representative = chosen.get(ending.operation, ending)
+    return representative
 
 
 def _ends_among(ending: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
@@ -714,7 +730,7 @@ def _needed_losers(siblings: list[Sibling], winners: list[Sibling], level: int) 
     """The other `siblings` that list a retry, or have an id, which no later sibling knows. They are marked as beaten.
 
     An id alone counts only while skewed clocks may have decided. After that, the winner was truly written later.
-    A full list may have dropped the winner's name, so its sibling may yet win (`endings`).
+    From `ENDINGS_LEVEL`, names count too, and so does a full list, which may have dropped the winner's (`endings`).
     """
     is_in_doubt = level >= ENDINGS_LEVEL and is_later_attempt(winners[-1])
     listed = {entry for one in winners for entry in one.ended}
@@ -728,7 +744,8 @@ def _needed_losers(siblings: list[Sibling], winners: list[Sibling], level: int) 
         if one.time >= skewed_from and one.operation not in operations and one.operation not in listed:
             unknown.append(one.operation)
         may_win = is_in_doubt and may_have_dropped(one.ended) and one.operation != winners[-1].operation
-        if may_win or not all(map(is_derived, unknown)):
+        may_end_a_retry = level >= ENDINGS_LEVEL and any(map(names_operation, unknown))
+        if may_win or may_end_a_retry or not all(map(is_derived, unknown)):
             needed.append(as_beaten(one))
             listed.update(one.ended)
             operations.add(one.operation)

@@ -26,11 +26,12 @@ from quorate.core.causality.dotted_version_vectors import (
     is_later_attempt,
     name_of_operation,
     name_of_put,
+    representatives,
     resolve_last_write_wins,
 )
 from quorate.core.causality.retries import ENDINGS_LEVEL, is_time, may_have_dropped
 from quorate.core.causality.version_vectors import covers, writes_after
-from quorate.core.limits import READ_OPERATIONS_MIN
+from quorate.core.limits import ENDED_MAX, READ_OPERATIONS_MIN
 from quorate.core.record_types import BLIND, TOMBSTONE, Ending, Record, RecordHead, Sibling, VersionVector
 
 LookUp = Callable[[int], list[Ending]]
@@ -95,7 +96,22 @@ def attempts_in_doubt(record: Record) -> list[Sibling]:
         return []
     full = {one.operation for one in siblings if may_have_dropped(one.ended)}
     later = [one for one in siblings if is_later_attempt(one) and len(full) > (one.operation in full)]
-    return [one for one in later if not has_ended(record, one.operation)]
+    unlisted = [one for one in later if not has_ended(record, one.operation)]
+    if len(unlisted) == len(later):
+        return later
+    shown = {one.operation for one in representatives(siblings)}  # The list of a beaten sibling hides nothing.
+    return [one for one in later if one in unlisted or one.operation in shown]
+
+
+def may_have_dropped_since(earlier: tuple[int, ...], ended: tuple[int, ...]) -> bool:
+    """True if the list `ended` has gained enough entries since `earlier` to push out a name of that time.
+
+    Merged lists are only roughly in order, so half of the room for names counts as enough.
+    """
+    if not may_have_dropped(ended):
+        return False
+    room = max(READ_OPERATIONS_MIN, ENDED_MAX - len([one for one in ended if not is_derived(one)]))
+    return len(set(ended).difference(earlier)) >= room // 2
 
 
 def covered(endings: list[Ending], clock: VersionVector) -> list[Ending]:
@@ -119,14 +135,17 @@ def with_names_restored(record: Record, look_up: LookUp, last_write_wins: bool) 
     if siblings == record.siblings:
         return record
     restored = Record(record.clock, siblings, record.cells)
-    return resolve_last_write_wins(restored, ENDINGS_LEVEL) if last_write_wins else restored
+    if not last_write_wins:
+        return restored
+    return with_names_restored(resolve_last_write_wins(restored, ENDINGS_LEVEL), look_up, True)  # For the new winner.
 
 
 def _naming(sibling: Sibling, ended_at: dict[int, int]) -> Sibling:
     ended = sibling.ended
     if sibling.operation in ended_at or not may_have_dropped(ended):
         return sibling
-    names = [one if is_derived(one) else name_of_operation(one) for one, at in ended_at.items() if at <= sibling.time]
+    names = [name_of_operation(one) for one, at in ended_at.items() if at <= sibling.time]
+    names = [name for name in names if name not in ended]
     if names and is_time(ended[-1]):
         names.append(ended[-1])  # A long list ends with its time.
     return replace(sibling, ended=(*ended, *names))

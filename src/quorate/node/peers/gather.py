@@ -8,6 +8,7 @@ from typing import Any, Final
 from quorate.core.messages import (
     ActivityAsk,
     ActivityReply,
+    BacklogAsk,
     BlockReply,
     CensusAsk,
     CensusReply,
@@ -96,6 +97,7 @@ ANSWERS: Final[dict[type, tuple[type, ...]]] = {
     ReceiptsWrite: (ReceiptsReply,),
     ReceiptsAsk: (ReceiptsReply,),
     EndingsAsk: (EndingsReply,),
+    BacklogAsk: (EndingsReply,),
     Read: (ReadReply,),
     HintedRead: (ReadReply,),
     Scan: (ScanReply,),

@@ -27,7 +27,6 @@ from quorate.core.causality.actor import ACTOR_MAX, remembers
 from quorate.core.causality.beaten import unbeaten
 from quorate.core.causality.conditional_writes import is_conditional
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
-from quorate.core.causality.endings import attempts_in_doubt
 from quorate.core.causality.missed_writes import FirstEvent, Reply, last_writer, need_no_read, replies_of
 from quorate.core.causality.taken_spans import shows_increments
 from quorate.core.causality.write_rules import Rules
@@ -496,11 +495,11 @@ class CellOperation:
         In a healthy cluster, a write that replaces cells reaches their coordinator before it is acknowledged. That does
         not hold for a key without cells, or after a failure.
         """
-        if record is not None and attempts_in_doubt(record):
+        coordinator, peers = self._coordinator, self._coordinator.peers
+        if record is not None and len(record.siblings) > 1 and coordinator.late_attempts.must_ask(self._key, record):
             return True
         if self._changes[0] == DELETE:
             return is_paged(record)  # A second round would have to read every page.
-        coordinator, peers = self._coordinator, self._coordinator.peers
         if not peers.steady_since:
             peers.steady_since = coordinator.storage.new_versions.time_after(0)
         writer = last_writer(record, peers.steady_since)

@@ -1,4 +1,4 @@
-"""Stops a retry from replacing the writes that have replaced its first attempt, if their list has dropped its name.
+"""Stops a retry or second round from replacing the writes that have replaced its first attempt, and dropped its name.
 
 A replica has proofs about its own record (`repeats`). There are none about a fallback's hint, or about what other nodes
 report before a second round. So the coordinator asks for an ending (`core.causality.endings`).
@@ -9,8 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from quorate.core.causality.endings import covered
+from quorate.core.causality.dotted_version_vectors import context_of, name_of_put
+from quorate.core.causality.endings import covered, may_have_dropped_since
 from quorate.core.causality.retries import ENDINGS_LEVEL, may_have_dropped
+from quorate.core.causality.version_vectors import join
 from quorate.core.errors import StorageError
 from quorate.core.operations import FORGOTTEN, shows
 from quorate.core.record import decode_record
@@ -31,23 +33,24 @@ def question_before(
     coordinator: Coordinator, placement: Placement, key: bytes, request: PutRequest, first: FirstRound | None
 ) -> Question | None:
     """What to ask before `request`, or before the second round after `first`. None: nothing."""
-    if coordinator.view.level < ENDINGS_LEVEL:
+    if coordinator.view.level < ENDINGS_LEVEL or (first is None and (placement.coordinates or not is_repeat(request))):
         return None
-    if first is not None:
-        body, told, _ = first
-        if not may_have_dropped(told.ended):
-            return None
-        own = decode_record(body).siblings[0]
-        return Question(key, told.clock, [own.operation]) if own.operation in own.ended else None
-    if placement.coordinates or not is_repeat(request):
-        return None
+    storage = coordinator.storage
     try:
-        held = coordinator.storage.hints.held(placement.homes, key)[0]
+        held = (
+            storage.records.previous(key)[0] if placement.coordinates else storage.hints.held(placement.homes, key)[0]
+        )
     except StorageError:
         return None  # The put reports it.
-    if held is None or shows(held, request.operation) or not any(may_have_dropped(one.ended) for one in held.siblings):
-        return None
-    return Question(key, held.clock, [request.operation])
+    here = context_of(held)
+    if first is None:
+        is_open = may_have_dropped(here.ended) and not shows(held, request.operation)
+        return Question(key, here.clock, [request.operation]) if is_open else None
+    body, told, _ = first
+    own = decode_record(body).siblings[0]
+    if any(may_have_dropped_since(own.ended, one.ended) for one in (told, here)):
+        return Question(key, join(told.clock, here.clock), [name_of_put(own)])
+    return None
 
 
 def unless_ended(

@@ -58,7 +58,7 @@ class EndingStore:
 
     def note(self, key: bytes, old: Record | None, new: Record, is_hint: bool = False) -> None:
         """This node is about to store `new` in place of `old`."""
-        if self._level() < ENDINGS_LEVEL:
+        if self._level() < ENDINGS_LEVEL or (old is not None and old.siblings == new.siblings):
             return
         self._queue(key, new_endings(old, new))
         if not is_hint and attempts_in_doubt(new):
@@ -91,6 +91,9 @@ class EndingStore:
     def end_doubt(self, key: bytes) -> None:
         self._commits.put_meta(IN_DOUBT + key, None)
         self._commits.wait(False, no_waiter, None)
+
+    def is_empty(self) -> bool:
+        return next(iter(self._engine.scan(Space.META, ENDINGS, prefix_end(ENDINGS))), None) is None
 
     def remove_older(self, time: int, start: bytes, limit: int) -> bytes:
         """Of `limit` rows from `start`, remove those from before this HLC time. Returns the next start, or empty."""
