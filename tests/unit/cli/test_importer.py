@@ -265,3 +265,19 @@ def test_a_user_who_may_not_write_the_bucket_gets_one_error_and_no_rejected_rows
     with pytest.raises(Forbidden, match="may not write"):
         run_import(tmp_path, sample(20, set()), FakeSink({1: Forbidden("user 'shop' may not write bucket 'b'")}))
     assert rejected_lines(tmp_path) == []
+
+
+def test_an_import_that_is_refused_before_its_first_row_does_not_block_another(tmp_path: Path) -> None:
+    body = sample(20, set())
+    with pytest.raises(Forbidden):
+        run_import(tmp_path, body, FakeSink({call: Forbidden("no") for call in range(1, 21)}))
+    assert open_journal(tmp_path, body, bucket="other").progress.sent_line == 0
+
+
+@pytest.mark.parametrize("earlier", [{}, {1: OutcomeUnknown("lost")}], ids=["stored", "unknown"])
+def test_a_refusal_keeps_the_journal_if_a_row_may_be_stored(tmp_path: Path, earlier: dict[int, Exception]) -> None:
+    body = sample(20, set())
+    for faults in ({**earlier, 2: Forbidden("no")}, {1: Forbidden("no")}):
+        with pytest.raises(Forbidden):
+            run_import(tmp_path, body, FakeSink(faults), concurrency=1)
+        assert open_journal(tmp_path, body).progress.sent_line == 2

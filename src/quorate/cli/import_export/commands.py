@@ -156,7 +156,7 @@ def _import_rows(
                 await _announce_ttl(access, name, file)
             if journal.progress is not wanted:
                 click.echo(f"resuming after line {journal.progress.line} ({journal_path})", err=True)
-            with _bar(size_of(source)) as on_progress, _reporting(journal.progress):
+            with _bar(size_of(source)) as on_progress, _reporting(journal):
                 importer = Importer(rows, BucketSink(access, name), journal, patience, concurrency, on_progress)
                 await importer.run()
             if importer.lacks_ttl:
@@ -182,14 +182,16 @@ async def _announce_ttl(access: ClusterAccess, bucket: bytes, file: Path) -> Non
 
 
 @contextlib.contextmanager
-def _reporting(progress: Progress) -> Iterator[None]:
+def _reporting(journal: Journal) -> Iterator[None]:
     """Report the progress if the import is interrupted."""
     try:
         yield
     except (Unavailable, CallerError) as error:
-        raise type(error)(f"{error}\n{_position(progress)}") from None
+        if journal.is_discarded:
+            raise
+        raise type(error)(f"{error}\n{_position(journal.progress)}") from None
     except asyncio.CancelledError:
-        click.echo(_position(progress), err=True)
+        click.echo(_position(journal.progress), err=True)
         raise
 
 

@@ -104,6 +104,7 @@ class Importer:
         self._in_bulk = in_bulk
         self._sent_line, self._sent_ms = journal.progress.sent_line, journal.progress.sent_ms
         """What an earlier run may have sent."""
+        self._may_have_stored = bool(self._sent_line or journal.progress.imported)
         self._ttl_ms: int | None = None
         """None until a value needs it."""
         self._first_parts: dict[bytes, FirstPart] = {}
@@ -112,12 +113,13 @@ class Importer:
         """True if values had their bucket's `ttl`, and this bucket has none."""
 
     async def run(self) -> None:
-        """Import until the end of the file. However it ends, the journal has the position.
+        """Import until the end of the file. The journal keeps the position, unless a refusal precedes the first row.
 
         Raises `Unavailable` if the cluster stays unavailable, `CallerError` if a report cannot be written.
         """
         progress, rows = self._journal.progress, iter(self._rows)
         self._rows.seek(progress.offset, progress.line)
+        is_refused = False
         try:
             while batch := self._next_batch(rows):
                 if progress.line >= progress.sent_line:
@@ -133,8 +135,14 @@ class Importer:
                 if last := next((row for row in reversed(batch) if isinstance(row, Row)), None):
                     progress.first_part = self._first_parts.get(last.key)
                 self._on_progress(progress)
+        except CallerError:
+            is_refused = True
+            raise
         finally:
-            self._journal.save()
+            if is_refused and not self._may_have_stored:
+                self._journal.discard()  # It would block the corrected command.
+            else:
+                self._journal.save()
 
     def _next_batch(self, rows: Iterator[Row | Rejected]) -> list[Row | Rejected]:
         batch: list[Row | Rejected] = []
@@ -259,6 +267,7 @@ class Importer:
             try:
                 return await self._sink.put(row.key, value, operation, context, age_ms)
             except OutcomeUnknown as error:
+                self._may_have_stored = True
                 if NOT_CONTINUED in str(error):
                     raise CallerError(NOT_CONTINUED) from None
                 if any(message in str(error) for message in _FINAL):
@@ -267,6 +276,7 @@ class Importer:
                 raise
 
         after = await self._patience.call(attempt)
+        self._may_have_stored = True
         if after is None:
             raise _InDoubt(IN_DOUBT)
         return after

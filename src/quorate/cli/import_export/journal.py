@@ -2,7 +2,7 @@
 
 It records one position. Every row before it is stored, or reported as rejected. It also records which rows after it
 may be stored, and when they were sent. They are sent again as repeats, which never replace what clients have written
-since. The file is replaced atomically, and removed when the import is complete.
+since. The file is replaced atomically, and removed when the import is complete, or refused before its first row.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import os
 import secrets
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -70,6 +71,7 @@ class Journal:
         self.path = path
         self.rejects_path = rejects_path
         self.progress = progress
+        self.is_discarded = False
 
     @classmethod
     def open(
@@ -121,6 +123,12 @@ class Journal:
             raise CallerError(
                 f"cannot write the import journal {self.path}: {reason(error)}. Choose another file with --journal"
             ) from None
+
+    def discard(self) -> None:
+        """Remove the journal of an import that has nothing to resume."""
+        self.is_discarded = True
+        with suppress(OSError):  # It must not hide why the import has ended.
+            self.path.unlink()
 
 
 _IDENTITY = {
