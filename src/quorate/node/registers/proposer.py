@@ -69,6 +69,7 @@ OUTBID_WAIT_MS: Final = 30
 _OK: Final = int(Status.OK)
 _BROKEN: Final = "an internal error has ended the request; the log has more"
 _TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use several keys"
+_CONVERTED: Final = "the bucket has just become always writable"
 _CONVERTING: Final = Failure("unavailable", "transactions on several keys must wait until conflicts has been changed")
 
 
@@ -190,7 +191,7 @@ class RegisterOperation:
         self._bucket = bucket = view.bucket_of(key)
         placement = bucket.placement_of(key)
         if not (bucket.serialised and placement.coordinates):
-            self._fail("unavailable", "the key has moved to other nodes")
+            self._fail("unavailable", "the key has moved to other nodes" if bucket.serialised else _CONVERTED)
             return
         if view.has_bucket_generations and coordinator.live_buckets.ends(key, self._requests):
             self._fail("unavailable", RETIRED)
@@ -575,9 +576,12 @@ class RegisterOperation:
         now_ms = self._coordinator.ports.clock.monotonic_ms()
         self._outcomes.report_timeouts(self._awaited, now_ms)
         names = ", ".join(self._coordinator.peers.names(self._awaited))
-        self._fail(
-            "unavailable", f"no majority of the replicas has answered in time (still awaited: {names or 'none'})"
+        who = (
+            "conflicts is being changed, and not every replica"
+            if self._bucket.converting
+            else "no majority of the replicas"
         )
+        self._fail("unavailable", f"{who} has answered in time (still awaited: {names or 'none'})")
 
     def on_disconnected(self, member: int) -> None:
         if member in self._awaited:

@@ -39,6 +39,7 @@ class ForwardOperation:
         "blamed",
         "candidates",
         "coordinator",
+        "doubt",
         "homes_only",
         "id",
         "may_have_arrived",
@@ -98,6 +99,8 @@ class ForwardOperation:
         self.blamed = False
         self.target = 0
         self.may_have_arrived = False
+        self.doubt = ""
+        """Why a target has reported an unknown outcome. Empty: none has."""
         self.id = 0
 
     def start(self) -> None:
@@ -131,7 +134,8 @@ class ForwardOperation:
                 self._give_up()
             return
         if isinstance(result, Failure) and result.kind == "unknown" and self._has_delivery():
-            # The target may be stopping, or cut off from the other replicas.
+            # The target may be stopping, or cut off from the other replicas, or the bucket's kind has changed.
+            self.doubt = result.message
             self._in_doubt()
             self._retry_or_give_up(result)
             return
@@ -289,7 +293,7 @@ class ForwardOperation:
         if isinstance(self.request, PutRequest) and self.may_have_arrived:
             target = coordinator.peers.names([self.target])[0]
             failure = coordinator.peers.failure(
-                "unknown", f"the write was handed to {target}, which did not answer", []
+                "unknown", self.doubt or f"the write was handed to {target}, which did not answer", []
             )
         else:
             failure = coordinator.peers.failure("unavailable", "no replica of this key could be reached", replicas)
@@ -317,9 +321,9 @@ class ForwardOperation:
             coordinator.put(request, reply)
 
     def _or_unknown(self, result: Any) -> None:
-        """The fallback's result, which if it is a failure says nothing of the target that fell silent."""
+        """Reply with the result of a later attempt. If that has failed, an earlier one may still have succeeded."""
         if isinstance(result, Failure) and result.kind != "unknown":
-            text = f"a replica that did not answer may have done it, and the fallback did not: {result.message}"
+            text = f"the first attempt may have been done, and a later one failed: {result.message}"
             result = Failure("unknown", text, result.missing)
         self.reply(result)
 

@@ -138,6 +138,22 @@ def test_no_condition_is_ignored_when_the_bucket_gets_conflicts_while_requests_w
     assert [answer.kind for answer in answers] == ["unavailable"] * 3
 
 
+@pytest.mark.parametrize("number", [1, 2, 3, 4])
+def test_a_write_that_meets_the_switch_names_it_as_the_cause(number: int) -> None:
+    cluster = SmallCluster(4, anti_entropy=True)
+    configure(cluster, 1, conflicts="none")
+    put(cluster, 1, b"1")
+    cluster.world.run(3_000)
+    node, answers = cluster.nodes[number], list[Any]()
+    cluster.nodes[1].set_bucket(b"b", {"conflicts": "lww"}, lambda result: None)
+    while node.view.bucket(b"b").serialised:
+        node.put(PutRequest(b"b", b"k", changes=(Change(ADD, COUNTER, 1),)), answers.append)
+        cluster.world.run(1)
+    cluster.world.run(3_000)
+    causes = {answer.message for answer in answers if isinstance(answer, Failure)}
+    assert causes and all("always writable" in cause for cause in causes), causes
+
+
 def test_promises_end_with_the_property() -> None:
     cluster = SmallCluster()
     configure(cluster, 1, conflicts="none")
