@@ -105,9 +105,7 @@ class RingKeeper:
         """Called with a ring that was decided, and is not in the history of this node's."""
         self.on_forgotten: list[Callable[[], None]] = []
         """Called when the memory of this node's votes is lost."""
-        saved = self._load()
-        is_suspected = saved is not None and ports.engine.report.witness != Witness.AGREES
-        saved = self._opened(saved, founding, newborn, new_cluster)
+        saved, is_suspected = self._opened(founding, newborn, new_cluster)
         self.chain = RingChain(ports.number, saved)
         self._founding = founding
         self._present = saved.ring
@@ -199,9 +197,9 @@ class RingKeeper:
         except StorageError as error:
             synced(error)
 
-    def _opened(self, saved: LedgerState | None, founding: RingValue, newborn: bool, new_cluster: bool) -> LedgerState:
-        """The ledger to start with. It is written if the store has none, or may have been set back."""
-        witness = self._ports.engine.report.witness
+    def _opened(self, founding: RingValue, newborn: bool, new_cluster: bool) -> tuple[LedgerState, bool]:
+        """The ledger to start with, and whether the store may have been set back. A new or changed one is written."""
+        saved, witness = self._load(), self._ports.engine.report.witness
         if saved is None:
             memory = Memory.WHOLE if newborn else Memory.LOST
             saved = LedgerState(founding, memory, wiped=not newborn and not new_cluster)
@@ -209,7 +207,8 @@ class RingKeeper:
         elif witness != Witness.AGREES:
             saved = _suspected(saved, witness)
             self._write(saved)
-        return saved
+            return saved, True
+        return saved, False
 
     def _load(self) -> LedgerState | None:
         raw = load(self._ports.engine, LEDGER_KEY)
