@@ -150,6 +150,7 @@ class CellWrite:
         """The result of `apply`, if it was worked out before (`core.pages.long_writes`)."""
         self._shown: bytes | None = None
         """The type that readers see; None: to be found out."""
+        self._revealed: bytes | None = None
         self._growth = (0, 0)
         """What the changes of one request add at most: cells and bytes."""
         self._room = (0, 0)
@@ -238,12 +239,20 @@ class CellWrite:
         """Replace what the event `dot` wrote under `name`, if it is still there."""
         self._written[name] = [self.event.cell(name, value) if cell.dot == dot else cell for cell in self._at(name)]
 
+    def reveal(self, kind: bytes) -> bool:
+        """Accept changes to the cells of this type although a concurrent type hides them. False: none are hidden."""
+        cells = self._now()
+        is_hidden = bool(kind and read.cells_of_type(cells, kind)) and read.shown_type(self._siblings, cells) != kind
+        if is_hidden:
+            self._revealed = kind
+        return is_hidden
+
     def _refuse_other_type(self, kind: bytes) -> None:
         if not self._shown:
             self._shown = read.shown_type(self._siblings, self._now())
             if not self._shown:
                 self.event.begin_generation()
-        if self._shown and kind not in (self._shown, read.EXPIRY):
+        if self._shown and kind not in (self._shown, read.EXPIRY) and kind != self._revealed:
             raise WrongType(read.wrong_type(self._shown, kind))
 
     def _now(self) -> Cells:
