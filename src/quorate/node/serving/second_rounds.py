@@ -10,12 +10,14 @@ from collections.abc import Callable
 from functools import reduce
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from quorate.core.causality.dotted_version_vectors import join_contexts
 from quorate.core.errors import PeerError
 from quorate.core.messages import Contested
 from quorate.core.pages.contests import reset_of
 from quorate.core.pages.layout import roots_of
-from quorate.core.record import Record, decode_record, encode_record, record_of_peer
+from quorate.core.record import Context, Record, decode_record, encode_record, record_of_peer
 from quorate.core.record_types import Paged
 from quorate.core.store import Failure, PutResult
 
@@ -37,6 +39,14 @@ def prefetch(coordinator: Coordinator, key: bytes, member: int, message: Contest
     coordinator.storage.pages.fetch(key, roots_of(copy.cells), member, lambda fetched: None)
 
 
+def joined(sent: Record, reports: list[Context]) -> Context:
+    """All `reports` as one. The put's own id forbids its second round, so other ids must not push it out."""
+    told, operation = reduce(join_contexts, reports), sent.siblings[0].operation
+    if operation not in told.ended and any(operation in report.ended for report in reports):
+        return replace(told, ended=(operation, *told.ended))
+    return told
+
+
 def begin(
     coordinator: Coordinator,
     key: bytes,
@@ -48,7 +58,7 @@ def begin(
     reply: Callable[[PutResult | Failure], None],
 ) -> None:
     """Begin the second round of the put that has sent `body`, as soon as this node has the pages for it."""
-    told, clock = reduce(join_contexts, [message.others for message in contested]), coordinator.ports.clock
+    told, clock = joined(decode_record(body), [message.others for message in contested]), coordinator.ports.clock
     copies = [decode_record(message.held) for message in contested if message.held]
     ends_ms, waiting = clock.monotonic_ms() + left_ms, [reply]
 
