@@ -217,6 +217,12 @@ class Read(_Request, frozen=True, tag=3):
     full: bool
 
 
+class ReadAfterPuts(_Request, frozen=True, tag=199):
+    """A full `Read` that waits for the puts of `key` that the receiver is coordinating. From feature level 9."""
+
+    key: StorageKey
+
+
 class ReadReply(_Reply, frozen=True, tag=4):
     """`digest` is the xxh3-64 of the canonical body; `body` is empty unless it was asked for in full."""
 
@@ -1005,6 +1011,7 @@ Message = (
     | PartialWrite
     | HintedWrite
     | HintedRead
+    | ReadAfterPuts
     | Probe
     | ProbeReply
     | WriteReply
