@@ -18,7 +18,7 @@ from tests.unit.node.serving.test_resets_and_lifetimes import Cluster
 def test_a_write_that_is_acknowledged_outlives_the_deleted_key(properties: str, write: str) -> None:
     cluster = Cluster(properties, "strict=true")
     outcomes = []
-    for left_ms in range(5):
+    for left_ms in range(7):
         end_ms = cluster.call(cluster.first, f"DEL b:k; {write}; PEXPIRE b:k 900; wait 50; PEXPIRETIME b:k")
         context = cluster.context()
         cluster.muted.add(cluster.first)

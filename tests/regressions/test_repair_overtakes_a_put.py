@@ -13,6 +13,9 @@ from tests.regressions.test_a_lost_write_forgets_its_retries import third_of
 from tests.regressions.test_conversion_revives_expired_cells import adding, shown
 from tests.unit.node.serving.test_kept_lifetimes import Cluster, on_key
 
+WITHOUT_WAITS = 8
+"""At later levels, an increment waits for the put, which by then has turned from the held links to a fallback."""
+
 
 class SlowLinks(Cluster):
     """Messages on the links in `held` wait there."""
@@ -34,7 +37,7 @@ class SlowLinks(Cluster):
 
 def overtaken_put(conflicts: str, missed: str, meanwhile: str, delete=False, skew_ms=0, forgets=False):
     """The put's coordinator has `missed` a write, and the second replica hears of the put through the first."""
-    cluster, answers = SlowLinks(conflicts), []
+    cluster, answers = SlowLinks(conflicts, WITHOUT_WAITS if "INCR" in meanwhile else FEATURE_LEVEL_MAX), []
     first, second, third = cluster.first, cluster.second, third_of(cluster)
     cluster.held = {(first, third): [], (second, third): [], (third, second): []}
     cluster.ports[first].skew_ms = skew_ms
@@ -95,7 +98,7 @@ def test_an_increment_after_a_put_that_has_missed_nothing_stays(conflicts: str, 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 def test_a_replica_learns_of_the_put_in_the_second_round_of_its_own_increment(conflicts: str) -> None:
-    cluster, answers = SlowLinks(conflicts), []
+    cluster, answers = SlowLinks(conflicts, WITHOUT_WAITS), []
     first, second, third = cluster.first, cluster.second, third_of(cluster)
     cluster.held = {(first, third): [], (second, third): [], (third, first): []}
     cluster.ports[first].skew_ms = 5_000

@@ -263,9 +263,9 @@ def test_a_context_ends_a_retry_at_a_node_that_never_had_the_value(conflicts: st
     assert [cluster.read(node)[1] for node in cluster.nodes] == [[b"new"]] * 4
 
 
-def held_back(conflicts: str) -> tuple[SlowLinks, list[int]]:
+def held_back(conflicts: str, level: int = FEATURE_LEVEL_MAX) -> tuple[SlowLinks, list[int]]:
     """A cluster in which all messages between the replicas wait, and those replicas."""
-    cluster = SlowLinks(conflicts)
+    cluster = SlowLinks(conflicts, level)
     replicas = list(cluster.preference_list(b"{k}")[0])
     cluster.waiting = {link: [] for link in permutations(replicas, 2)}
     return cluster, replicas
@@ -374,7 +374,7 @@ def test_names_of_what_was_read_and_ids_of_retries_do_not_push_each_other_out() 
 
 
 def test_the_second_round_of_a_set_leaves_an_increment_of_its_value() -> None:
-    cluster, (editor, other, setter) = held_back("siblings")
+    cluster, (editor, other, setter) = held_back("siblings", level=8)  # Later, the increment would wait for the put.
     cluster.begin(other, "SET b:{k} 7")
     put = cluster.begin(setter, "SET b:{k} 100")
     exchange(cluster, (other, editor), (setter, editor))

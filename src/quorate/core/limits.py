@@ -108,6 +108,8 @@ ENDINGS_CHUNK_ROWS: Final = 512
 """That the background reads in one step."""
 ARRIVALS_MAX: Final = 4_096
 """For how many newly merged values a replica remembers its earlier clock, at least (`node.storage.arrivals`)."""
+OPEN_PUT_WAITS_MAX: Final = 2
+"""How often a write of cells waits for racing puts before it is applied (`node.serving.open_puts`)."""
 REGISTER_OPERATIONS_MAX: Final = 64
 """How many of its last writes a key of a `conflicts=none` bucket recognises when they are repeated."""
 

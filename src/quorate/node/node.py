@@ -80,6 +80,7 @@ from quorate.node.ring.confirmation import confirm_ring
 from quorate.node.ring.keeper import RingKeeper
 from quorate.node.ring.service import RingService
 from quorate.node.ring.vacant_buckets import VacantBuckets
+from quorate.node.serving import open_puts
 from quorate.node.serving.coordinator import Coordinator
 from quorate.node.serving.early_results import Forwarder
 from quorate.node.serving.get_operation import GetReply
@@ -543,6 +544,7 @@ class Node:
             messages.PagesPush: replica.on_pages_push,
             messages.EarlyResult: partial(replica.on_early_result, on_reply),
             messages.Read: replica.on_read,
+            messages.ReadAfterPuts: partial(open_puts.on_read, self.coordinator, replica.on_read),
             messages.HintedWrite: replica.on_hinted_write,
             messages.HintedRead: replica.on_hinted_read,
             **Acceptor(self.ports, self.fence, self.view, self.rings, self.storage).handlers(on_reply),
@@ -568,9 +570,7 @@ class Node:
             messages.HoldsAsk: self.held_keys.on_holds_ask,
             messages.HoldsReply: on_reply,
             messages.StatusRequest: lambda member, message, age_ms: inspection.on_status_request(member, message),
-            messages.WriteReply: on_reply,
-            Contested: on_reply,
-            messages.ReadReply: on_reply,
+            **dict.fromkeys((messages.WriteReply, Contested, messages.ReadReply), on_reply),
             messages.ForwardReply: on_reply,
             messages.ScanReply: on_reply,
             messages.StatusReply: on_reply,

@@ -11,6 +11,8 @@ coordinators read first, and keep their replies.
 
 Another write may replace the first event, and overtake it on the way to a replica. The event then precedes that write,
 and keeps its first reply. If the replica knew further writes, they may have come before it, so its outcome is unknown.
+A put's second round is such a write, so the coordinator waits for missed puts to end (`node.serving.open_puts`).
+A put may also miss an event that has followed a read. That event comes after the put, and is completed in the same way.
 
 A request that should have been refused, such as an increment of text, is stored by then, and a read may have seen it.
 So its outcome is unknown, and it loses to the write that it missed. A coordinator that may be stale reads first, so
@@ -35,7 +37,7 @@ from quorate.core.cells import EXPIRY, cells_of, cells_of_type, greatest_bytes, 
 from quorate.core.changes import ADD, ADDED, ASSIGN, CLEAR, DELETE, RAISE, Change, Outcome, is_long
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.generations import generation_of
-from quorate.core.record_types import TOMBSTONE, Actor, Cells, Dot, Record
+from quorate.core.record_types import TOMBSTONE, Actor, Cells, Dot, Record, VersionVector
 from quorate.core.sketches import has_log
 
 Reply = tuple[Outcome, ...] | CallerError | None
@@ -71,6 +73,19 @@ def last_writer(record: Record | None, since: int) -> int:
     return member
 
 
+def put_writers(record: Record, known: VersionVector) -> list[int]:
+    """The members that may have coordinated a put that `record` covers and `known` does not.
+
+    A put that has lost by its time shows only in the clock. So each new event counts, unless it has changed cells.
+    """
+    actors = [one.actor for one in record.siblings if not covers(known, one.actor, one.counter)]
+    of_cells = [cell.actor for cell in lifetime_cells(record.cells)]
+    for actor, counter in record.clock.items():
+        if counter > known.get(actor, 0) and actor not in of_cells and actor not in actors:
+            actors.append(actor)
+    return [member_of(actor) for actor in actors]
+
+
 def replies_of(write: CellWrite, requests: Sequence[tuple[Change, ...]]) -> list[Reply]:
     """Apply the requests, one after the other."""
     replies: list[Reply] = []
@@ -92,6 +107,8 @@ class FirstEvent:
         self.built_on = built_on
         self.sent = sent
         self.replies = replies
+        self.has_read = False
+        """The event follows a read, so the writes that it has missed are concurrent with it."""
         self.rivals: Collection[int] = ()
         """Members whose writes may also skip the read, and need not be seen here: those of other regions."""
 
@@ -118,7 +135,7 @@ class FirstEvent:
             assert isinstance(first, tuple), "a request that is refused waits for a read"
             if resets := [record for record in held if self._is_replaced_in(record, changes)]:
                 has_missed_more = any(writes_after(record.clock, self.sent.clock) > 1 for record in resets)
-                replies[place] = None if has_missed_more else first
+                replies[place] = None if has_missed_more and not self.has_read else first
             elif isinstance(reply, tuple):
                 replies[place] = self._in_order(changes, first, reply, held, before)
                 # A DEL also removes what has arrived since its first event.

@@ -6,7 +6,7 @@ counter costs one record for many commands.
 A reply depends on the old value, and the coordinator may have missed an acknowledged write without knowing it. So it
 reads the other replicas first. Increments of a key that it keeps writing skip that round trip, and so do assignments
 and DEL at the first replica: replicas that know more report it when they store the write, and a second round completes
-it (`core.causality.missed_writes`).
+it (`core.causality.missed_writes`). A write that meets a racing put waits for its end (`open_puts`).
 
 A command that edits or takes the old value first takes the key's turn (`core.turns`). If no majority of the replicas
 can be reached, the write goes on without one, and without the requests that depend on it (`turn_rules`). A pop or
@@ -23,19 +23,20 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorate.core.buckets import majority
-from quorate.core.causality.actor import ACTOR_MAX, remembers
+from quorate.core.causality.actor import ACTOR_MAX, member_of, remembers
 from quorate.core.causality.beaten import unbeaten
 from quorate.core.causality.conditional_writes import is_conditional
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
-from quorate.core.causality.missed_writes import FirstEvent, Reply, last_writer, need_no_read, replies_of
+from quorate.core.causality.missed_writes import FirstEvent, Reply, last_writer, need_no_read, put_writers, replies_of
 from quorate.core.causality.taken_spans import shows_increments
 from quorate.core.causality.write_rules import Rules
 from quorate.core.cells import EXPIRY
-from quorate.core.changes import ADD, DELETE, EXCHANGE, RAISE, Change, is_long, keeps_lifetime
+from quorate.core.changes import ADD, ASSIGN, DELETE, EXCHANGE, RAISE, Change, is_long, keeps_lifetime
 from quorate.core.edits import edits_between
 from quorate.core.errors import CallerError, Overloaded, PeerError, StorageError, WrongType
 from quorate.core.generations import holds_values
 from quorate.core.keyspace import key_hash, split_storage_key
+from quorate.core.limits import OPEN_PUT_WAITS_MAX
 from quorate.core.messages import FLAG_CHANGES_CELLS, NO_PREVIOUS, Contested, Edit, PagesPush
 from quorate.core.pages.excerpts import Excerpt, RecordWrite
 from quorate.core.pages.layout import is_paged
@@ -43,6 +44,7 @@ from quorate.core.pages.long_writes import adapts
 from quorate.core.pages.rehearsal import Rehearsal
 from quorate.core.pages.selections import LongSelection
 from quorate.core.record import Record, encode_record, record_of_peer
+from quorate.core.steps import run
 from quorate.core.store import Failure, GetResult, PutResult, written_context
 from quorate.core.takes import RECEIPTS_LEVEL
 from quorate.core.turns import TURNS_LEVEL, WRITE, is_of_move, takes_turn
@@ -51,6 +53,7 @@ from quorate.node.serving.get_operation import GetOperation
 from quorate.node.serving.handover import Handover
 from quorate.node.serving.key_queues import WaitingRequest
 from quorate.node.serving.live_buckets import RETIRED
+from quorate.node.serving.open_puts import records_after
 from quorate.node.serving.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.node.serving.put_plan import PutPlan
 from quorate.node.serving.rehearsals import REHEARSALS_MAX, rehearse, select
@@ -73,8 +76,10 @@ if TYPE_CHECKING:
     from quorate.node.serving.coordinator import Coordinator
 
 _EARLY_LEVEL: Final = 4
+_OPEN_PUTS_LEVEL: Final = 9
 _BROKEN: Final = "an internal error has ended the write; the log has more"
 _MISSED: Final = "the write is stored, but this node had missed other writes of the key, so its result is unknown"
+_NOT_KEPT: Final = "this node cannot store what the others hold"
 _NOT_SPREAD: Final = "too few replicas have stored the earlier writes of this key in time, and nothing was written"
 _RING_CHANGED: Final = "the ring changed while the key was being read, and no time was left to begin again"
 _STORED: Final = "the write is stored, and could not be compared with what other replicas hold"
@@ -97,6 +102,7 @@ class CellOperation:
         "_lasting",
         "_pages",
         "_push",
+        "_put_waits",
         "_read_failure",
         "_read_records",
         "_reads_all",
@@ -134,7 +140,7 @@ class CellOperation:
         """A conditional write reads all usable replicas, until one of them fails to answer."""
         self._usual_coordinator = 0
         """The other replica that changes this key, as far as this node can tell; 0: this node does."""
-        self._rehearsals = 0
+        self._rehearsals = self._put_waits = 0
         self._turn: Turn | None = None
         self._handover: Handover | None = None
         self._lasting = -1
@@ -183,7 +189,7 @@ class CellOperation:
         rules = rules_of(coordinator, key, bucket, placement)
         try:
             found = self._with(coordinator.held(key, placement, plan), self._read_records)
-            if is_long(self._changes[0]) and self._rehearses(found, rules):
+            if self._awaits_puts(found[0]) or (is_long(self._changes[0]) and self._rehearses(found, rules)):
                 return
             record, marker = self._completed(found, rules) if self._held else self._changed(found, rules, completes)
         except Overloaded as error:
@@ -210,6 +216,36 @@ class CellOperation:
                 self._answer(PutResult(written_context(record, key_hash(key)), 0))
                 return
         self._send(bucket, placement, plan, found[2], record, marker, strict)
+
+    def _awaits_puts(self, record: Record | None) -> bool:
+        """True if `record` may show a put between its rounds. The operation starts again when that put has ended."""
+        coordinator, key = self._coordinator, self._key
+        raced = coordinator.storage.records.arrivals.raced
+        if key not in raced or record is None or coordinator.view.level < _OPEN_PUTS_LEVEL:
+            return False
+        if self._held or self._turn is not None or self._put_waits == OPEN_PUT_WAITS_MAX:
+            return False
+        if any(map(is_of_move, self._changes)) or not any(one[0].action in (ADD, ASSIGN) for one in self._changes):
+            return False
+        del raced[key]
+        self._put_waits += 1
+        writers = [member_of(actor) for actor in record.clock]
+        run(records_after(coordinator, key, writers, self._left_ms()), self._on_puts_ended)
+        return True
+
+    def _on_puts_ended(self, bodies: list[bytes]) -> None:
+        view, key = self._coordinator.view, self._key
+        records, bucket = self._coordinator.storage.records, view.bucket_of(key)
+        try:
+            for body in bodies:
+                if self._held:
+                    self._held.append(record_of_peer(body))
+                elif view.placement_of(key).coordinates:
+                    records.merge(key, body, bucket.last_write_wins, False, no_waiter, None)
+        except (StorageError, PeerError) as error:
+            self._fail(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
+            return
+        self.start()
 
     def _notify(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous, strict: bool) -> None:
         """A majority stores the data first. If this node fails, a taker can remove only what the others have seen."""
@@ -414,10 +450,7 @@ class CellOperation:
         )
         operation.edits, operation.push = () if is_paged(record) else self._edits(replaced, body), self._push
         operation.cell_coordinator = self._usual_coordinator
-        if not self._settled:
-            operation.flags |= FLAG_CHANGES_CELLS
-            operation.uncertain_copies = int(coordinator.filling.may_lack_writes(key))
-            operation.on_contested = self._on_contested
+        self._ask_for_missed_writes(operation)
         if not (strict or self._held):
             for one in self._requests:
                 found = coordinator.witnesses(one.request, bucket, placement, key, one.w)
@@ -427,6 +460,31 @@ class CellOperation:
             operation.witnesses = Witnesses(coordinator, placement, key, needed)
         self._offer_early_result(operation)
         coordinator.store_and_send(operation, home, marker, replaced)
+
+    def _ask_for_missed_writes(self, operation: PutOperation) -> None:
+        """After a read, only puts matter: one that ends without finding the new cells comes before them."""
+        if not self._settled:
+            operation.uncertain_copies = int(self._coordinator.filling.may_lack_writes(self._key))
+        elif self._first is not None and not self._held and self._may_follow_puts():
+            self._first.has_read, operation.is_raced = True, self._is_raced
+        else:
+            return
+        operation.flags |= FLAG_CHANGES_CELLS
+        operation.on_contested = self._on_contested
+
+    def _may_follow_puts(self) -> bool:
+        is_plain = self._handover is None and self._changes[0][0].action in (ADD, ASSIGN)
+        return is_plain and self._coordinator.view.level >= _OPEN_PUTS_LEVEL
+
+    def _is_raced(self, message: Contested) -> bool:
+        """Raises `PeerError`."""
+        return bool(self._missed_put_writers(record_of_peer(message.held)))
+
+    def _missed_put_writers(self, held: Record) -> list[int]:
+        """The members in this region whose puts `held` may show, and the first event has missed."""
+        if self._first is None or not held.siblings or not self._may_follow_puts():
+            return []
+        return [one for one in put_writers(held, self._first.sent.clock) if self._coordinator.view.is_near(one)]
 
     def _offer_early_result(self, operation: PutOperation) -> None:
         one = self._requests[0]
@@ -583,7 +641,10 @@ class CellOperation:
             self._fail(Failure("unknown", f"{_STORED}: {error}"))
             return
         self._settled = True
-        self.start()
+        if writers := [one for held in self._held for one in self._missed_put_writers(held)]:
+            run(records_after(self._coordinator, self._key, writers, self._left_ms()), self._on_puts_ended)
+        else:
+            self.start()
 
     def _read(self, bucket: BucketView, placement: Placement) -> None:
         """Read what was acknowledged before, and start again."""
@@ -627,7 +688,7 @@ class CellOperation:
             if coordinator.view.version == get.version:
                 self._keep([get.merged] if get.merged else list(get.bodies.values()), get)
         except (StorageError, PeerError) as error:
-            self._fail(Failure("unavailable", f"this node cannot store what the others hold: {error}"))
+            self._fail(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
             return
         self.start()
 

@@ -75,6 +75,7 @@ class PutOperation(PutTally):
         "flags",
         "hinted",
         "id",
+        "is_raced",
         "key",
         "may_be_answered",
         "on_contested",
@@ -131,8 +132,8 @@ class PutOperation(PutTally):
         self.sent = False  # The record was written here, and has left.
         self.committed: bool | None = None  # Is the local commit as durable as the bucket asks? None: it is under way.
         self.contested: list[Contested] = []
-        self.on_contested: Callable[[list[Contested]], None] | None = None
-        """Does the second round, if that is another one than of puts."""
+        self.on_contested: Callable[[list[Contested]], None] | None = None  # The second round of a write of cells.
+        self.is_raced: Callable[[Contested], bool] | None = None  # After a read: selects the reports that count.
         self.uncertain_copies = 0  # How many of the nodes that hold the record may lack what it was to replace.
         self.witnesses: Witnesses | None = None  # Of a removal: the replicas that must store it.
         self.cell_coordinator = 0  # Of the cells that this put replaces. The reply waits for it, unless it is slow.
@@ -259,6 +260,7 @@ class PutOperation(PutTally):
         if member not in self.awaited:
             return  # It has answered already, or was not asked.
         status = message.status if self.early is None else self._of_forwarder(self.early[0], member, message.status)
+        status = status if status == _OK else self._after_read(status, message)
         if status != _OK and isinstance(message, Contested) and message.held:
             if self.on_contested is None:
                 # The reply counts now. Otherwise a fallback could take its place, and leave the collection standing.
@@ -288,6 +290,12 @@ class PutOperation(PutTally):
             self.coordinator.rings.when_newer(self.version, self._begin_again)
             return
         self._lost(member)
+
+    def _after_read(self, status: int, message: WriteReply | Contested) -> int:
+        """What a reply counts as. If the write has followed a read, only a racing put contests it."""
+        if self.is_raced is None or status not in (_CONTESTED, _UNCERTAIN):
+            return status
+        return _CONTESTED if isinstance(message, Contested) and self.is_raced(message) else _OK
 
     def _of_forwarder(self, forwarder: Forwarder, member: int, status: int) -> int:
         """Note whether it has used its early result. Returns what its reply counts as."""
@@ -499,7 +507,7 @@ class PutOperation(PutTally):
         again.uncertain_copies, again.may_be_answered = self.uncertain_copies, self.may_be_answered
         if self.witnesses is not None:
             again.witnesses = Witnesses(coordinator, placement, self.key, self.witnesses.needed)
-        again.contested, again.on_contested = self.contested, self.on_contested
+        again.contested, again.on_contested, again.is_raced = self.contested, self.on_contested, self.is_raced
         again.on_written(True)
         if self.committed is None:
             self.again = again

@@ -9,25 +9,38 @@ Without an entry, the replica reports the cells. The put removes them, or has an
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
-from quorate.core.causality.version_vectors import covers
+from quorate.core.causality.missed_writes import put_writers
+from quorate.core.causality.version_vectors import covers, descends
+from quorate.core.cells import has_names
 from quorate.core.limits import ARRIVALS_MAX
 from quorate.core.record import Record, VersionVector
 
 NOTHING_KNOWN: Final[VersionVector] = {}
 
 
+def _shows_race(known: VersionVector, theirs: Record) -> bool:
+    """True if `theirs` brings a put that may not have replaced everything else."""
+    is_alone = len(theirs.siblings) == 1 and not has_names(theirs.cells) and descends(theirs.clock, known)
+    if is_alone and not covers(known, *theirs.siblings[0].dot):
+        return False
+    return bool(put_writers(theirs, known))
+
+
 class Arrivals:
     """Two generations of bounded size, in memory."""
 
-    __slots__ = ("_clocks", "_older_clocks", "may_lack_writes")
+    __slots__ = ("_clocks", "_older_clocks", "may_lack_writes", "raced")
 
     def __init__(self) -> None:
         self._clocks: dict[tuple[bytes, int, int], VersionVector] = {}
         """Storage key and dot → the key's clock before that event arrived."""
         self._older_clocks: dict[tuple[bytes, int, int], VersionVector] = {}
+        self.raced: OrderedDict[bytes, None] = OrderedDict()
+        """The keys in which a put has met other writes, so its second round may follow (`node.serving.open_puts`)."""
         self.may_lack_writes: Callable[[bytes], bool] = lambda key: False
         """True while this node's copy of the key is being filled: older cells may then arrive after a put."""
 
@@ -39,6 +52,10 @@ class Arrivals:
                 if len(self._clocks) >= ARRIVALS_MAX:
                     self._older_clocks, self._clocks = self._clocks, {}
                 self._clocks[key, actor, counter] = known
+        if theirs.siblings and _shows_race(known, theirs):
+            self.raced[key] = None
+            if len(self.raced) > ARRIVALS_MAX:
+                self.raced.popitem(last=False)
 
     def known_before(self, key: bytes, put: Record) -> VersionVector | None:
         """The clock before the only sibling of `put` arrived. None: this node cannot tell."""

@@ -239,6 +239,7 @@ def test_a_taken_put_does_not_return_beside_increments(conflicts: str, take: str
         cluster.delay_ms[cluster.second], cluster.ports[cluster.second].skew_ms = 40, -200
         send(cluster, cluster.second, on_key("SET @ 100"))
         cluster.world.run(delay_ms)
+        cluster.nodes[cluster.first].storage.records.arrivals.raced.clear()  # Or the increments would wait for the put.
         send(cluster, cluster.first, on_key("INCRBY @ 0"))
         taker = send(cluster, cluster.first, on_key(take))
         cluster.world.run(later_ms)
