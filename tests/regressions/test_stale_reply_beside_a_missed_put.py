@@ -9,8 +9,6 @@ import pytest
 
 from tests.unit.node.serving.test_kept_lifetimes import Cluster, on_key
 
-pytestmark = pytest.mark.xfail(strict=True, reason="`FirstEvent.complete` does not call `CellWrite.reveal` yet")
-
 MANY = " ".join(f"m{number}" for number in range(300))
 # The write that the put removes and that is then repeated, the write that it hides, the reply, and a read with its own.
 CASES = {
