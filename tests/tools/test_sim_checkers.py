@@ -72,6 +72,13 @@ SECOND = record({A: 2}, sibling(A, 2, b"two"))
 
 
 class TestNoLoss:
+    def test_a_client_replaces_its_own_put_although_no_disk_showed_the_one_before(self) -> None:
+        unseen = write(b"one", acked={A: 1}, context=None)
+        second = write(b"two", number=1, acked={A: 2}, context={A: 1}, follows=unseen)
+        third = write(b"three", number=2, acked={A: 3}, context={A: 2}, follows=second)
+        final = record({A: 3}, sibling(A, 3, b"three"))
+        assert check_no_loss([unseen, second, third], final, observer_of(SECOND, final), False) == []
+
     def test_a_standing_value_is_kept(self) -> None:
         assert check_no_loss([write(b"one", acked={A: 1})], FIRST, observer_of(FIRST), False) == []
 

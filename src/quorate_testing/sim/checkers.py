@@ -66,7 +66,8 @@ def contexts_of(write: WriteEntry, observer: Observer) -> list[VersionVector]:
         dots = observer.acked_dots(write.follows, write.context or {})
         own, write = join(own, dict(dots)), write.follows
     if write.context is None:
-        return [join(own, observer.seen_clock(write.storage_key, dot)) for dot in dots]
+        seen = [join(own, observer.seen_clock(write.storage_key, dot)) for dot in dots]
+        return seen or ([own] if own else [])  # No disk may have shown the first put.
     return [clock] if (clock := join(own, write.context)) else []
 
 
