@@ -127,11 +127,12 @@ def test_a_long_clock_still_merges_with_a_new_write() -> None:
 
 
 @pytest.mark.parametrize("conflicts", ["lww", "none"])
-def test_a_sibling_whose_lifetime_was_removed_after_the_backup_stays(conflicts: str) -> None:
+@pytest.mark.parametrize("operation", [0, 7])
+def test_a_sibling_whose_lifetime_was_removed_after_the_backup_stays(conflicts: str, operation: int) -> None:
     """The backup's copy has expired, so the restore would keep the other sibling, which the conversion dropped."""
     cluster = started()
     seen = cluster.put(1, b"k", b"0").context  # type: ignore[union-attr]
-    cluster.put(1, b"k", b"earlier", seen)
+    cluster.put(1, b"k", b"earlier", seen, operation=operation)
     cluster.put(1, b"k", b"later", seen, ttl_ms=5_000)
     cluster.world.run(10)
     backup = backed_up(cluster)

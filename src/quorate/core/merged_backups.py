@@ -20,6 +20,7 @@ from enum import Enum
 from functools import reduce
 
 from quorate.core.causality.actor import member_of
+from quorate.core.causality.beaten import unbeaten
 from quorate.core.causality.dotted_version_vectors import sync
 from quorate.core.causality.version_vectors import descends
 from quorate.core.cells import has_names, value_cells
@@ -83,7 +84,8 @@ def _strings_synced(left: Record, right: Record) -> Record:
 
 def _have_dropped_each_other(record: Record, held: Record) -> bool:
     """The conversion has kept another sibling than the restore, because a lifetime was changed after the backup."""
-    return bool(record.siblings and held.siblings) and not _strings_synced(record, held).siblings
+    left, right = [Record(one.clock, unbeaten(one.siblings)) for one in (record, held)]
+    return bool(left.siblings and right.siblings) and not sync(left, right).siblings
 
 
 def _has_changed_lifetime(held: Record) -> bool:
