@@ -16,8 +16,8 @@ A put may also miss an event that has followed a read. That event comes after th
 
 A request that should have been refused, such as an increment of text, is stored by then, and a read may have seen it.
 So its outcome is unknown, and it loses to the write that it missed. A coordinator that may be stale reads first, so
-this takes a write that was missed without any sign of a failure. If that write only hides the request's type, the
-request stands, and its reply comes from the hidden cells.
+this takes a write that was missed without any sign of a failure. If a put with a context only hides the request's
+type, the request stands, and its reply comes from the hidden cells.
 
 The outcome is also unknown if the first event has expired before the second, with a lifetime that a missed write had
 removed. To apply the requests again could count them twice.
@@ -34,11 +34,11 @@ from quorate.core.causality.cells import differences, place_of
 from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.core.causality.version_vectors import covers, writes_after
 from quorate.core.causality.write_rules import Rules
-from quorate.core.cells import EXPIRY, cells_of, greatest_bytes, has_names, lifetime_cells, value_cells
+from quorate.core.cells import EXPIRY, cells_of, cells_of_type, greatest_bytes, has_names, lifetime_cells, value_cells
 from quorate.core.changes import ADD, ADDED, ASSIGN, CLEAR, DELETE, RAISE, Change, Outcome, is_long
 from quorate.core.errors import CallerError, WrongType
 from quorate.core.generations import generation_of
-from quorate.core.record_types import TOMBSTONE, Actor, Cells, Dot, Record, VersionVector
+from quorate.core.record_types import BLIND, TOMBSTONE, Actor, Cells, Dot, Record, VersionVector
 from quorate.core.sketches import has_log
 
 Reply = tuple[Outcome, ...] | CallerError | None
@@ -99,8 +99,12 @@ def replies_of(write: CellWrite, requests: Sequence[tuple[Change, ...]]) -> list
 
 
 def _reveal(kind: bytes, informed: CellWrite, second: CellWrite) -> None:
-    """A missed write that hides a type may also have removed some of its cells, which changes the replies."""
-    if informed.reveal(kind):
+    """A missed put with a context that hides a type may also have removed some of its cells, which changes the replies.
+
+    A put without one leaves only cells that it has raced with. Those writes come before it, and keep their replies.
+    """
+    has_context = not any(one.kind & BLIND for one in informed.event.found.siblings[-1:])
+    if has_context and informed.reveal(kind):
         second.reveal(kind)
 
 
@@ -150,7 +154,7 @@ class FirstEvent:
                 again = tuple([one for one in changes if one.name not in overtaken])
                 if replaces and again and replies_of(second, [again]) == [(1,)] and changes == DELETE:
                     replies[place] = (1,)
-            elif not self._was_wrong(changes[0], reply):
+            elif not self._was_wrong(changes[0], reply, informed):
                 replies[place] = first
             else:
                 replies[place] = None
@@ -230,9 +234,11 @@ class FirstEvent:
         names = [change.name for changes in requests for change in changes]
         return any(not covers(known, *cell.dot) for name in names for cell in cells_of(before.cells, name))
 
-    def _was_wrong(self, change: Change, error: CallerError | None) -> bool:
-        """Did the request have to be refused? Not for size."""
-        return isinstance(error, WrongType) or change.action == ADD
+    def _was_wrong(self, change: Change, error: CallerError | None, informed: CellWrite) -> bool:
+        """Did the request have to be refused? Not if its own type is only hidden by a concurrent one, or for size."""
+        if isinstance(error, WrongType):
+            return not cells_of_type(informed.event.found.cells, change.name[:1])
+        return change.action == ADD
 
     def _followers(self, change: Change, held: Sequence[Record]) -> list[Dot]:
         """The events in `held` whose coordinators had already received the first event."""
