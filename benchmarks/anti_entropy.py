@@ -27,13 +27,13 @@ from typing import Any
 from local_nodes import Nodes
 
 from quorate.adapters.storage.rocksdb import RocksDbEngine
-from quorate.core.causality.actor import make_actor
-from quorate.core.envelope import digest_of, pack
-from quorate.core.errors import QuorateError
-from quorate.core.keyspace import canonical_name, slot_of_name, storage_key
-from quorate.core.ports import Space, WriteOperation
-from quorate.core.record import Record, Sibling, encode_record
-from quorate.node.storage.tree_documents import remove_trees
+from quorate.base.errors import QuorateError
+from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
+from quorate.base.ports import Space, WriteOperation
+from quorate.dynamo.repair.tree_documents import remove_trees
+from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.record import Record, Sibling, encode_record
+from quorate.storage.envelope import digest_of, pack
 
 BATCH = 5_000
 BUCKET = b"bench"

@@ -34,7 +34,7 @@ from typing import Any
 
 from local_nodes import QUORATE, Load, Nodes, running, wait_for_no_hints
 
-from quorate.core.errors import QuorateError
+from quorate.base.errors import QuorateError
 
 Windows = list[dict[str, Any]]
 SAMPLE = 300

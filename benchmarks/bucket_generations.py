@@ -26,8 +26,8 @@ from urllib.request import urlopen
 
 from local_nodes import QUORATE, Nodes, running, say
 
+from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
-from quorate.core.errors import QuorateError
 
 WRITTEN_TOGETHER = 500
 

@@ -23,9 +23,9 @@ from pathlib import Path
 from local_nodes import Nodes, running
 
 import quorate.aio
-from quorate.core.errors import QuorateError
-from quorate.core.keyspace import canonical_name, slot_of_name
-from quorate.core.ring.preference import PreferenceLists
+from quorate.base.errors import QuorateError
+from quorate.base.keyspace import canonical_name, slot_of_name
+from quorate.dynamo.ring.preference import PreferenceLists
 
 BUCKET = "locks"
 BEFORE_S, AFTER_S = 1.0, 4.0

@@ -26,7 +26,7 @@ from backup import compare, load_text
 from local_nodes import QUORATE, Load, say
 
 import quorate
-from quorate.core.errors import QuorateError
+from quorate.base.errors import QuorateError
 from quorate_testing.trials.ground import command
 from quorate_testing.trials.namespaces import Namespaces
 

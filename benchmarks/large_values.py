@@ -24,7 +24,7 @@ import uvloop
 from local_nodes import Nodes, cpu_s, say
 
 import quorate.aio
-from quorate.core.errors import QuorateError
+from quorate.base.errors import QuorateError
 from quorate.server.settings.cache_memory import CACHE_BYTES_MIN
 
 NODES = 3

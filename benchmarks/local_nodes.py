@@ -15,10 +15,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
 from quorate.cli.inspection.hints import hints_document
 from quorate.cli.nodes.local_cluster import plan_cluster
-from quorate.core.errors import QuorateError
 
 QUORATE = [sys.executable, "-m", "quorate.cli.main"]
 FIRST_PORT = int(os.environ.get("BENCHMARK_PORT", "20000"))

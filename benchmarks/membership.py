@@ -30,11 +30,11 @@ from typing import Any
 
 from local_nodes import QUORATE, Load, free_base_port
 
+from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
 from quorate.cli.inspection.hints import hints_document
 from quorate.cli.nodes.local_cluster import plan_cluster
-from quorate.core.errors import QuorateError
-from quorate.core.wire.address import split_address
+from quorate.net.address import split_address
 
 Window = dict[str, Any]
 VALUE_BYTES = 200

@@ -24,9 +24,9 @@ from local_nodes import QUORATE, say
 
 import quorate
 from quorate.adapters.storage.snapshot import Snapshot
-from quorate.core.envelope import unpack
-from quorate.core.errors import QuorateError, StorageError
-from quorate.core.ports import Space
+from quorate.base.errors import QuorateError, StorageError
+from quorate.base.ports import Space
+from quorate.storage.envelope import unpack
 from quorate_testing.trials.regional_network import RegionalNetwork
 
 HOSTS = 3

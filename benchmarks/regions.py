@@ -28,7 +28,7 @@ from hosts import SECRET, eventually
 from local_nodes import say
 from regional_cluster import HOSTS, RegionalCluster, RegionalLoad, Verdicts
 
-from quorate.core.errors import QuorateError
+from quorate.base.errors import QuorateError
 from quorate_testing.trials.regional_network import RegionalNetwork, Traffic, parse_delays
 
 P99_AIM_MS = 10

@@ -29,7 +29,7 @@ from local_nodes import Nodes, running, say
 from removal_probe import GRACE_S, MIB, cluster_cpu_s, disk_bytes, report, resident_bytes
 
 import quorate.aio
-from quorate.core.errors import QuorateError
+from quorate.base.errors import QuorateError
 
 TICK_S = 0.001
 TIMEOUT_MS = 30_000

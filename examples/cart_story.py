@@ -21,7 +21,7 @@ import hiredis
 import msgspec
 
 from quorate.api.resp.server import RespServer
-from quorate.core.ports import Space
+from quorate.base.ports import Space
 from quorate_testing.fuzz.sockets import Socket
 from quorate_testing.sim.run import SimOptions, Simulation
 

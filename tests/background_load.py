@@ -13,8 +13,8 @@ from types import TracebackType
 
 import quorate
 import quorate.aio
+from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
-from quorate.core.errors import QuorateError
 from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster
 from tests.settled import differing, eventually, wait_for_all, wait_until_hints_are_home
 

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-from quorate.core.messages import Message
-from quorate.core.ports import Scheduler, Transport
-from quorate.core.ring.ring import Member
-from quorate.core.ring.transition import Departed
+from quorate.base.ports import Scheduler, Transport
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.transition import Departed
+from quorate.node.messages import Message
 
 DELAYED_MESSAGES_MAX = 65_536
 """Messages held back at the same time; above this they are lost."""

@@ -13,9 +13,9 @@ from urllib.error import HTTPError
 
 from redis import ResponseError
 
+from quorate.base.errors import OutcomeUnknown, Unavailable
 from quorate.cli.connections.link import Link
 from quorate.cli.exit_codes import OUTCOME_UNKNOWN, UNAVAILABLE
-from quorate.core.errors import OutcomeUnknown, Unavailable
 from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster, run_cli
 
 T = TypeVar("T")

@@ -7,9 +7,9 @@ from collections import deque
 from collections.abc import Callable
 from heapq import heappop, heappush
 
-from quorate.core.messages import Candidacy, CandidacyReply, Message
-from quorate.core.ring.ring import Member
-from quorate.core.wire.handshake import Credentials, Identity
+from quorate.dynamo.ring.ring import Member
+from quorate.net.handshake import Credentials, Identity
+from quorate.node.messages import Candidacy, CandidacyReply, Message
 
 CLUSTER_ID = "c1" * 16
 SECRET = b"a long and random cluster secret"

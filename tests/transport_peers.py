@@ -16,12 +16,10 @@ from typing import Any
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock
 from quorate.adapters.transport.tcp import TcpTransport
 from quorate.adapters.transport.tls import channel_of, make_tls
-from quorate.core.limits import (
-    FRAME_BYTES_MAX,
-)
-from quorate.core.ring.ring import Member
-from quorate.core.wire.framing import FrameReader, frame_header
-from quorate.core.wire.handshake import Handshake, Role
+from quorate.base.limits import FRAME_BYTES_MAX
+from quorate.dynamo.ring.ring import Member
+from quorate.net.framing import FrameReader, frame_header
+from quorate.net.handshake import Handshake, Role
 from tests.free_ports import free_ports
 from tests.peer_cluster import RecordingHandler, SeededRng, credentials, make_identity, make_member
 

@@ -22,8 +22,8 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Final, Literal
 
 from quorate.adapters.storage.memory import MemoryEngine
-from quorate.core.errors import StorageError
-from quorate.core.ports import OpenReport, Rng, Scheduler, Space, Witness, WriteOperation
+from quorate.base.errors import StorageError
+from quorate.base.ports import OpenReport, Rng, Scheduler, Space, Witness, WriteOperation
 
 Operation = Literal["get", "write", "sync"]
 """What can be made to fail; `get` includes scans."""

@@ -14,10 +14,7 @@ from quorate import _compiled as _compiled  # Before any other module of the pac
 
 if TYPE_CHECKING:
     from quorate import aio
-    from quorate.client.synchronous import Bucket, Client, connect
-    from quorate.client.synchronous_transactions import Transaction
-    from quorate.client.values import Codec, Got, Sibling
-    from quorate.core.errors import (
+    from quorate.base.errors import (
         CallerError,
         ConditionNotMet,
         LockNotHeld,
@@ -27,6 +24,9 @@ if TYPE_CHECKING:
         SiblingsError,
         Unavailable,
     )
+    from quorate.client.synchronous import Bucket, Client, connect
+    from quorate.client.synchronous_transactions import Transaction
+    from quorate.client.values import Codec, Got, Sibling
 
 __version__ = "0.11.0"
 
@@ -53,7 +53,7 @@ _EXPORTS = {
     "quorate.client.synchronous": ("Bucket", "Client", "connect"),
     "quorate.client.synchronous_transactions": ("Transaction",),
     "quorate.client.values": ("Codec", "Got", "Sibling"),
-    "quorate.core.errors": (
+    "quorate.base.errors": (
         "CallerError",
         "ConditionNotMet",
         "LockNotHeld",

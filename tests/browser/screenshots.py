@@ -18,7 +18,7 @@ from typing import Any
 
 import redis
 
-from quorate.core.limits import PARTITIONS_DEFAULT
+from quorate.base.limits import PARTITIONS_DEFAULT
 from tests.browser.browser import Page, browser
 from tests.conftest import free_base_port, run_cli
 from tests.integration.running_up import Up

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from quorate.core.errors import StorageError
-from quorate.core.ports import Engine
+from quorate.base.errors import StorageError
+from quorate.base.ports import Engine
 from quorate_testing.sim.disk import Disk, SimEngine
 from quorate_testing.sim.loop import Process, VirtualLoop
 from quorate_testing.sim.random_streams import Streams

@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 from quorate.adapters.runtime.system import LoopScheduler
 from quorate.adapters.storage.memory import MemoryEngine
 from quorate.adapters.storage.rocksdb import RocksDbEngine
-from quorate.core.errors import StorageError
-from quorate.core.ports import Engine, Space
+from quorate.base.errors import StorageError
+from quorate.base.ports import Engine, Space
 from tests.conformance.sim_lab import SimLab
 from tests.unreliable_engine import UnreliableEngine
 

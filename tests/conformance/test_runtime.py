@@ -14,7 +14,7 @@ import uvloop
 
 from quorate.adapters.runtime import system
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock, SystemRng
-from quorate.core.ports import Cancellable
+from quorate.base.ports import Cancellable
 
 LOOPS: dict[str, Callable[[], asyncio.AbstractEventLoop]] = {
     "asyncio": asyncio.new_event_loop,

@@ -16,10 +16,10 @@ import uvloop
 
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock
 from quorate.adapters.transport.tcp import TcpTransport
-from quorate.core.limits import FRAME_BYTES_MAX, MIB
-from quorate.core.messages import Message, Read, ReadReply, Write, WriteReply
-from quorate.core.ports import Transport
-from quorate.core.ring.ring import Member
+from quorate.base.limits import FRAME_BYTES_MAX, MIB
+from quorate.base.ports import Transport
+from quorate.dynamo.ring.ring import Member
+from quorate.node.messages import Message, Read, ReadReply, Write, WriteReply
 from tests.faulty_transport import FaultyTransport
 from tests.free_ports import free_ports
 from tests.peer_cluster import RecordingHandler, SeededRng, credentials, make_identity, make_member

@@ -7,15 +7,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.core.buckets import default_properties
-from quorate.core.keyspace import canonical_name, slot_of_name, storage_key
-from quorate.core.membership.silence import SILENT_MS
-from quorate.core.messages import Candidacy, HintedWrite, Message, StandingAsk, StandingReply, Status, Write, WriteReply
-from quorate.core.record_types import Ballot
-from quorate.core.ring.transition import Stage
-from quorate.core.store import Admin, Failure, GetRequest, GetResult, MembershipChange, PutRequest, PutResult
-from quorate.node.options import NodeOptions
-from quorate.node.peers.requests import AGED_TURNS, TICK_MS
+from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
+from quorate.base.options import NodeOptions
+from quorate.dynamo.gossip.silence import SILENT_MS
+from quorate.dynamo.ring.buckets import default_properties
+from quorate.dynamo.ring.transition import Stage
+from quorate.dynamo.versions.record_types import Ballot
+from quorate.net.requests import AGED_TURNS, TICK_MS
+from quorate.node.messages import Candidacy, HintedWrite, Message, StandingAsk, StandingReply, Status, Write, WriteReply
+from quorate.node.store import Admin, Failure, GetRequest, GetResult, MembershipChange, PutRequest, PutResult
 from tests.guarantees.support.links import ABOUT_RINGS
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import SmallCluster

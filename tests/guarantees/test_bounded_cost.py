@@ -6,15 +6,16 @@ from itertools import chain
 
 import pytest
 
-from quorate.core.causality.actor import make_actor
-from quorate.core.limits import EXCHANGE_BYTES_MAX, EXCHANGE_RECORD_BYTES_MAX, MIB, RECORD_BYTES_MAX
-from quorate.core.messages import Message
-from quorate.core.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Record, Sibling
-from quorate.core.store import Failure, GetResult, KeysPage, KeysRequest, PutResult
-from quorate.node.healing import exchange as exchange_module
-from quorate.node.healing import exchange_responder
-from quorate.node.options import NodeOptions
-from quorate.node.serving import listing, replica
+from quorate.base.limits import EXCHANGE_BYTES_MAX, EXCHANGE_RECORD_BYTES_MAX, MIB, RECORD_BYTES_MAX
+from quorate.base.options import NodeOptions
+from quorate.dynamo.quorum import replica
+from quorate.dynamo.repair import exchange as exchange_module
+from quorate.dynamo.repair import exchange_responder
+from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Record, Sibling
+from quorate.node.listing import listing
+from quorate.node.messages import Message
+from quorate.node.store import Failure, GetResult, KeysPage, KeysRequest, PutResult
 from tests.unit.exchange_cluster import damage, exchange, held, plant, record_of
 from tests.unit.small_cluster import SmallCluster, Wire
 

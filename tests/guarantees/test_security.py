@@ -21,13 +21,13 @@ from quorate.adapters.transport.candidate import ask
 from quorate.adapters.transport.tls import make_tls
 from quorate.api.logins import FAILURE_MS, FREE_FAILURES
 from quorate.api.resp.server import RespServer
-from quorate.core.errors import PeerError
-from quorate.core.messages import Candidacy, ForwardGet, ForwardPut
-from quorate.core.ring.metadata import of_value
-from quorate.core.ring.ring import Member
-from quorate.core.store import GetRequest, PutRequest
-from quorate.core.wire.codec import encode_messages
-from quorate.core.wire.handshake import CANDIDATE, Credentials, Handshake, HandshakeRefused, Identity, RefusalCode, Role
+from quorate.base.errors import PeerError
+from quorate.dynamo.ring.metadata import of_value
+from quorate.dynamo.ring.ring import Member
+from quorate.net.codec import encode_messages
+from quorate.net.handshake import CANDIDATE, Credentials, Handshake, HandshakeRefused, Identity, RefusalCode, Role
+from quorate.node.messages import Candidacy, ForwardGet, ForwardPut
+from quorate.node.store import GetRequest, PutRequest
 from quorate.server.directory.data_directory import DataDirectory
 from quorate.server.directory.private_files import OTHERS
 from tests.conftest import Cluster as RealCluster

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 from typing import Any, cast
 
-from quorate.core.ports import Engine, Space
+from quorate.base.ports import Engine, Space
 from quorate_testing.sim.register_client import BUCKET_REGISTERS
 from quorate_testing.trials.node import main
 

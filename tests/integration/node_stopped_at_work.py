@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from quorate.adapters.runtime.system import SystemClock
-from quorate.core.ports import Engine
+from quorate.base.ports import Engine
 from quorate.server.configuration import load_configuration
 from quorate.server.process import run_node
 

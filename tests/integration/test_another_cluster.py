@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 import quorate
+from quorate.base.errors import Unavailable
 from quorate.cli.nodes.local_cluster import base_port, plan_cluster
-from quorate.core.errors import Unavailable
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster
 from tests.unit.client_flavours import connected
 

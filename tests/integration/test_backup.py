@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from quorate.base.limits import MIB
 from quorate.cli.connections.link import Link
-from quorate.core.limits import MIB
 from tests.conftest import Cluster, MakeCluster, run_cli
 
 pytestmark = pytest.mark.integration

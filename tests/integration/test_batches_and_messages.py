@@ -12,7 +12,7 @@ from redis.asyncio import Redis as AsyncRedis
 from redis.asyncio.cluster import RedisCluster as AsyncRedisCluster
 from redis.cluster import RedisCluster
 
-from quorate.core.admission.concurrency import LIMIT_MIN
+from quorate.base.admission.concurrency import LIMIT_MIN
 from tests.conftest import Cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]

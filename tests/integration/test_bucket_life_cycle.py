@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
+from quorate.base.errors import CallerError, Unavailable
 from quorate.cli.connections.link import Link
 from quorate.cli.recovery import restore
-from quorate.core.errors import CallerError, Unavailable
 from tests.conftest import Cluster, MakeCluster
 
 pytestmark = pytest.mark.integration

@@ -12,16 +12,16 @@ import msgspec
 import pytest
 
 from quorate.adapters.transport.candidate_proof import public_key
-from quorate.core.buckets import BucketTable
-from quorate.core.errors import StartupError
-from quorate.core.feature_level import FEATURE_LEVEL_MAX
-from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.messages import CandidacyReply
-from quorate.core.ring.metadata import ClusterMetadata, to_value
-from quorate.core.ring.ring import Member
-from quorate.core.ring.secrets import ClusterSecret
-from quorate.core.ring.transition import StagedRing
-from quorate.core.users import User
+from quorate.base.errors import StartupError
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.dynamo.ring.buckets import BucketTable
+from quorate.dynamo.ring.metadata import ClusterMetadata, to_value
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.transition import StagedRing
+from quorate.node.membership.paxos.protocol import RingValue
+from quorate.node.membership.secrets import ClusterSecret
+from quorate.node.messages import CandidacyReply
+from quorate.node.users.users import User
 from quorate.server.cluster.cluster_file import (
     found_cluster,
     joined_cluster,

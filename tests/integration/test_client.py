@@ -10,7 +10,7 @@ import pytest
 
 import quorate
 import quorate.aio
-from quorate.core.errors import CallerError, OutcomeUnknown, QuorateError, Unavailable
+from quorate.base.errors import CallerError, OutcomeUnknown, QuorateError, Unavailable
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, MakeCluster
 
 pytestmark = pytest.mark.integration

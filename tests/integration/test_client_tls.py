@@ -22,7 +22,7 @@ from redis.cluster import RedisCluster
 
 import quorate
 import quorate.aio
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from tests.background_load import Repeated
 from tests.certificates import Authority
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, plan_on_free_ports, run_cli

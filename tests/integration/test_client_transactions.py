@@ -14,7 +14,7 @@ import redis
 
 import quorate
 import quorate.aio
-from quorate.core.errors import CallerError, ConditionNotMet
+from quorate.base.errors import CallerError, ConditionNotMet
 from tests.conftest import Cluster
 
 pytestmark = pytest.mark.integration

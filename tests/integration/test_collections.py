@@ -16,7 +16,7 @@ import pytest
 
 import quorate
 import quorate.aio
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster
 from tests.settled import eventually
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 import os
 
+from quorate.base.limits import MIB
 from quorate.cli.connections.link import Link
-from quorate.core.limits import MIB
 from tests.conftest import Cluster, MakeCluster
 from tests.settled import eventually
 

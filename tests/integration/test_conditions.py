@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import quorate
-from quorate.core.errors import CallerError, ConditionNotMet, LockNotHeld
+from quorate.base.errors import CallerError, ConditionNotMet, LockNotHeld
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster
 from tests.unit.client_flavours import connected
 

@@ -14,8 +14,8 @@ import pytest
 
 from quorate.adapters.storage.high_water_mark import high_water_mark_file
 from quorate.adapters.storage.lost_writes import LOST_WRITES_NAME
+from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
-from quorate.core.errors import QuorateError
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster, run_cli
 from tests.patience import succeeded
 from tests.unit.adapters.damaged_files import harm

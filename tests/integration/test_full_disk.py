@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from quorate.base.errors import Unavailable
 from quorate.cli.connections.link import Link
-from quorate.core.errors import Unavailable
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, clusters
 from tests.patience import answered
 

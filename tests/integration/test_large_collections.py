@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from redis import Redis
 
-from quorate.core.limits import CELLS_BYTES_MAX, KIB
+from quorate.base.limits import CELLS_BYTES_MAX, KIB
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster
 from tests.patience import answered
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from quorate.base.limits import ENDED_MAX
 from quorate.cli.connections.link import Link
-from quorate.core.limits import ENDED_MAX
 from tests.conftest import Cluster, MakeCluster
 from tests.settled import eventually
 

@@ -22,10 +22,10 @@ from typing import Any, TypeVar
 
 import pytest
 
+from quorate.base.errors import OutcomeUnknown
 from quorate.cli.connections.link import Link
 from quorate.cli.nodes.local_cluster import LocalCluster
-from quorate.core.errors import OutcomeUnknown
-from quorate.core.ring.ring import Member
+from quorate.dynamo.ring.ring import Member
 from quorate.server.cluster.cluster_file import found_cluster, write_cluster_file
 from quorate.server.directory.data_directory import new_id
 from tests.conftest import Cluster

@@ -10,13 +10,9 @@ import msgspec
 import pytest
 
 from quorate.adapters.transport.tcp import TcpTransport
-from quorate.core.feature_level import FEATURE_LEVEL_MAX
-from quorate.core.limits import (
-    HANDSHAKE_TIMEOUT_MS,
-    PEER_CONNECTIONS_MAX,
-    RECONNECT_DELAY_MAX_MS,
-)
-from quorate.core.wire.handshake import Identity
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.base.limits import HANDSHAKE_TIMEOUT_MS, PEER_CONNECTIONS_MAX, RECONNECT_DELAY_MAX_MS
+from quorate.net.handshake import Identity
 from tests.peer_cluster import ManualTime, credentials, make_identity
 from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members, started
 

@@ -16,8 +16,8 @@ from cryptography.hazmat.primitives.asymmetric.ec import SECP256R1, generate_pri
 from cryptography.hazmat.primitives.hashes import SHA256
 
 from quorate.adapters.transport.tls import CertificateFiles, make_tls
-from quorate.core.errors import StartupError
-from quorate.core.messages import Write, WriteReply
+from quorate.base.errors import StartupError
+from quorate.node.messages import Write, WriteReply
 from tests.peer_cluster import credentials
 from tests.transport_peers import TLS, WAIT_SECONDS, Peer, RawPeer, members, started
 

@@ -14,14 +14,9 @@ import uvloop
 from quorate.adapters.transport.dialer import reconnect_delay_ms
 from quorate.adapters.transport.peer_history import OnceLog
 from quorate.adapters.transport.tcp import TcpTransport
-from quorate.core.errors import StartupError
-from quorate.core.limits import (
-    FRAME_BYTES_MAX,
-    MIB,
-    RECONNECT_DELAY_MAX_MS,
-    RECONNECT_DELAY_MIN_MS,
-)
-from quorate.core.messages import Message, Write, WriteReply
+from quorate.base.errors import StartupError
+from quorate.base.limits import FRAME_BYTES_MAX, MIB, RECONNECT_DELAY_MAX_MS, RECONNECT_DELAY_MIN_MS
+from quorate.node.messages import Message, Write, WriteReply
 from tests.faulty_transport import FaultyTransport
 from tests.peer_cluster import ManualTime, make_member
 from tests.transport_peers import Peer, members, started

@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 from redis import Redis
 
+from quorate.base.errors import Unavailable
 from quorate.cli.import_export.redis.copier import Copier
 from quorate.cli.import_export.redis.servers import Command, Server
 from quorate.cli.import_export.redis.source import Source
 from quorate.cli.main import run
-from quorate.core.errors import Unavailable
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, clusters
 from tests.free_ports import free_ports
 from tests.patience import succeeded

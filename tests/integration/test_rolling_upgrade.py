@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from quorate.core.feature_level import FEATURE_LEVEL_MAX
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from tests.conftest import Cluster, MakeCluster, NodeProcess, run_cli
 from tests.settled import eventually
 

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from quorate.adapters.storage.rocksdb import RocksDbEngine
+from quorate.base.ports import Space
 from quorate.cli.connections.link import Link
-from quorate.core.envelope import unpack
-from quorate.core.merkle.trees import Forest, leaves_per_partition
-from quorate.core.ports import Space
-from quorate.node.storage.tree_documents import Shape, load_trees
+from quorate.dynamo.repair.merkle import Forest, leaves_per_partition
+from quorate.dynamo.repair.tree_documents import Shape, load_trees
+from quorate.storage.envelope import unpack
 from tests.background_load import Users
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, MakeCluster
 from tests.settled import eventually, wait_for_all, wait_until_hints_are_home

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from quorate.core.ports import Space
+from quorate.base.ports import Space
 from quorate_testing.trials.__main__ import document_of, main
 from quorate_testing.trials.cluster import RealCluster
 from quorate_testing.trials.judgement import open_stores, stored_in

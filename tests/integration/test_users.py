@@ -15,7 +15,7 @@ import pytest
 from redis.cluster import RedisCluster
 
 import quorate
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster
 
 pytestmark = pytest.mark.integration

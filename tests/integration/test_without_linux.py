@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from quorate.base.errors import Unavailable
 from quorate.cli.connections.link import Link
-from quorate.core.errors import Unavailable
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, QUORATE, free_base_port
 from tests.integration.running_up import Up
 from tests.settled import eventually

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from quorate.api.resp.server import RespServer
-from quorate.core.buckets import BucketProperties
+from quorate.dynamo.ring.buckets import BucketProperties
 from tests.oracle.replies import Replies
 from tests.programs import find
 from tests.unit.resp_session import FakeTransport, command

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core.pages import mark_trees
+from quorate.node.pages import mark_trees
 
 
 @pytest.fixture

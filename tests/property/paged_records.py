@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
-from quorate.core.causality.actor import make_actor
-from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
-from quorate.core.causality.missed_writes import replies_of
-from quorate.core.causality.write_rules import Rules
-from quorate.core.cells import HASH, SORTED_SET, score_of
-from quorate.core.changes import ADD, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, REMOVE, Change
-from quorate.core.pages import layout
-from quorate.core.pages.excerpts import RecordWrite
-from quorate.core.pages.long_writes import rehearsing
-from quorate.core.pages.merge import Merge, merging
-from quorate.core.pages.page_set import PageSet
-from quorate.core.pages.rehearsal import Rehearsal
-from quorate.core.record import Record
+from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record import Record
+from quorate.dynamo.versions.write_rules import Rules
+from quorate.node.crdt.changes import ADD, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, REMOVE, Change
+from quorate.node.crdt.elements import HASH, SORTED_SET, score_of
+from quorate.node.crdt.missed_writes import replies_of
+from quorate.node.pages import layout
+from quorate.node.pages.incremental_write import Rehearsal
+from quorate.node.pages.long_writes import rehearsing
+from quorate.node.pages.merge import Merge, merging
+from quorate.node.pages.page_set import PageSet
+from quorate.node.pages.partial_records import RecordWrite
 
 FANOUT = 2
 

@@ -9,11 +9,11 @@ from hypothesis import strategies as st
 
 from quorate.adapters.transport.connection import PeerConnection
 from quorate.adapters.transport.peer_history import PeerCounters
-from quorate.core.errors import PeerError
-from quorate.core.limits import FRAME_BYTES_MAX
-from quorate.core.ring.ring import Member
-from quorate.core.wire.framing import FrameReader, frame_header
-from quorate.core.wire.handshake import Handshake, Role
+from quorate.base.errors import PeerError
+from quorate.base.limits import FRAME_BYTES_MAX
+from quorate.dynamo.ring.ring import Member
+from quorate.net.framing import FrameReader, frame_header
+from quorate.net.handshake import Handshake, Role
 from tests.peer_cluster import ManualTime, RecordingHandler, SeededRng, credentials, make_identity, make_member
 
 MEMBERS = {number: make_member(number) for number in (1, 2)}

@@ -1,7 +1,7 @@
 """Replicas of one key as pure values: stores that run the production algebra, each beside its exact history.
 
 No network and no node: a test moves records about as it likes. How a store chooses the actor of its next event is a
-parameter, so that tests can show what goes wrong without the rule of `quorate.core.causality.actor`.
+parameter, so that tests can show what goes wrong without the rule of `quorate.dynamo.versions.actor`.
 """
 
 from __future__ import annotations
@@ -10,24 +10,17 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from math import inf
 
-from quorate.core.causality.actor import (
-    EpochCounter,
-    first_epoch,
-    make_actor,
-    remembers,
-    unobstructed,
-    vouches,
-)
-from quorate.core.causality.beaten import unbeaten
-from quorate.core.causality.dotted_version_vectors import (
+from quorate.dynamo.versions.actor import EpochCounter, first_epoch, make_actor, remembers, unobstructed, vouches
+from quorate.dynamo.versions.dotted_version_vectors import (
     change_lifetime,
     context_of,
     resolve_last_write_wins,
     sync,
     update,
 )
-from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
-from quorate.core.record import (
+from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
+from quorate.dynamo.versions.last_write_wins import unbeaten
+from quorate.dynamo.versions.record import (
     EMPTY_CONTEXT,
     LIFETIME_CHANGED,
     TOMBSTONE,

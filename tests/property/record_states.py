@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from quorate.core.causality.actor import make_actor
-from quorate.core.record import TOMBSTONE, VALUE, Record, Sibling
+from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling
 
 A, B = make_actor(1, 7), make_actor(2, 7)
 TIME = 1_700_000_000_000 << 16

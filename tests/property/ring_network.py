@@ -18,13 +18,13 @@ from typing import Any
 
 import msgspec
 
-from quorate.core.errors import Unavailable
-from quorate.core.membership import ring_consensus as rc
-from quorate.core.membership.ring_chain import RingChain
-from quorate.core.membership.ring_consensus import RingId, RingValue
-from quorate.core.membership.ring_ledger import Held, LedgerState, Memory
-from quorate.core.membership.ring_proposer import ATTEMPT_TIMEOUT_MS, End, Proposer, retry_delay_ms
-from quorate.core.membership.ring_voter_recovery import RecoveryRound
+from quorate.base.errors import Unavailable
+from quorate.node.membership.paxos import protocol as rc
+from quorate.node.membership.paxos.chain import RingChain
+from quorate.node.membership.paxos.ledger import Held, LedgerState, Memory
+from quorate.node.membership.paxos.proposer import ATTEMPT_TIMEOUT_MS, End, Proposer, retry_delay_ms
+from quorate.node.membership.paxos.protocol import RingId, RingValue
+from quorate.node.membership.paxos.recovery import RecoveryRound
 
 GOSSIP_MS = 1_000.0
 Command = tuple[str, int]

@@ -12,18 +12,36 @@ from itertools import permutations
 
 import pytest
 
-from quorate.core.causality.cell_writes import CellWrite
-from quorate.core.causality.context import decode_context, encode_context
-from quorate.core.causality.dotted_version_vectors import change_lifetime, context_of, sync, update
-from quorate.core.causality.write_rules import SUPERSEDED_KEPT_MS, Rules
-from quorate.core.cells import COUNTER, EXPIRY, HASH, has_names, values
-from quorate.core.changes import ADD, ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, REMOVE, Change
-from quorate.core.errors import CallerError
-from quorate.core.limits import CELLS_BYTES_MAX
-from quorate.core.record import TOMBSTONE, VALUE, Cell, Context, Record, Sibling, check, decode_record, encode_record
-from quorate.core.store import GetResult, got
-from quorate.core.sums import CATCH_UP_MS, DELIVERY_MS, MARKS_KEPT_MS, OLD_MARKS_MAX, REPAIR_MS, mark_cells, with_marks
-from quorate.core.tombstone_collection import collected
+from quorate.base.errors import CallerError
+from quorate.base.limits import CELLS_BYTES_MAX
+from quorate.dynamo.versions.context import decode_context, encode_context
+from quorate.dynamo.versions.dotted_version_vectors import change_lifetime, context_of, sync, update
+from quorate.dynamo.versions.record import (
+    TOMBSTONE,
+    VALUE,
+    Cell,
+    Context,
+    Record,
+    Sibling,
+    check,
+    decode_record,
+    encode_record,
+)
+from quorate.dynamo.versions.write_rules import SUPERSEDED_KEPT_MS, Rules
+from quorate.node.crdt.changes import ADD, ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, REMOVE, Change
+from quorate.node.crdt.elements import COUNTER, EXPIRY, HASH, has_names, values
+from quorate.node.crdt.sums import (
+    CATCH_UP_MS,
+    DELIVERY_MS,
+    MARKS_KEPT_MS,
+    OLD_MARKS_MAX,
+    REPAIR_MS,
+    mark_cells,
+    with_marks,
+)
+from quorate.node.crdt.writes import CellWrite
+from quorate.node.store import GetResult, got
+from quorate.node.tombstones.rules import collected
 from tests.sampling import first_of
 
 SEEDS = first_of(range(16))

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from quorate.core.ring.advance import Quorum
+from quorate.node.membership.plans.advance import Quorum
 from tests.property.transition_model import (
     DEFAULT,
     LARGE,

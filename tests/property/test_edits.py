@@ -6,12 +6,12 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from quorate.core.cells import SET
-from quorate.core.edits import edited, edits_between
-from quorate.core.errors import PeerError
-from quorate.core.messages import EDITS_MAX
-from quorate.core.record import encode_record
-from quorate.core.record_types import Cell, Record
+from quorate.base.errors import PeerError
+from quorate.dynamo.versions.record import encode_record
+from quorate.dynamo.versions.record_types import Cell, Record
+from quorate.node.crdt.edits import edited, edits_between
+from quorate.node.crdt.elements import SET
+from quorate.node.messages import EDITS_MAX
 from tests.sampling import examples
 
 ACTOR = 1 << 48

@@ -2,7 +2,7 @@
 
 The judge keeps what a member forgets: every ring that it adopted in a former incarnation, where it may have voted. A
 member that comes to a forced ring with a vote, and was there in a former incarnation, could give a second one.
-Operators keep their word (`core.membership.ring_voting_rights`): who is given up never comes back, and while a force
+Operators keep their word (`node.membership.paxos.voting_rights`): who is given up never comes back, and while a force
 spreads nobody else decides or forces. They do not all keep to lost *majorities*, and may force at a member that lags,
 or that was wiped just now.
 
@@ -17,14 +17,14 @@ from typing import Any
 
 import pytest
 
-from quorate.core.membership import ring_consensus as rc
-from quorate.core.membership import ring_voting_rights
-from quorate.core.membership.ring_chain import RingChain
-from quorate.core.membership.ring_consensus import RingId, RingValue
-from quorate.core.membership.ring_ledger import Held, LedgerState, Memory
-from quorate.core.membership.ring_proposer import Proposer
-from quorate.core.membership.ring_voter_recovery import RecoveryRound
-from quorate.core.ring.transition import FORCED_VERSIONS
+from quorate.dynamo.ring.transition import FORCED_VERSIONS
+from quorate.node.membership.paxos import protocol as rc
+from quorate.node.membership.paxos import voting_rights
+from quorate.node.membership.paxos.chain import RingChain
+from quorate.node.membership.paxos.ledger import Held, LedgerState, Memory
+from quorate.node.membership.paxos.proposer import Proposer
+from quorate.node.membership.paxos.protocol import RingId, RingValue
+from quorate.node.membership.paxos.recovery import RecoveryRound
 
 RUNS = 3_000
 STEPS = 40
@@ -181,21 +181,21 @@ def test_nobody_votes_upon_a_forced_ring_that_it_has_forgotten() -> None:
 
 
 def every_memory_is_kept(monkeypatch: Monkey) -> None:
-    monkeypatch.setattr(ring_voting_rights, "_is_younger", lambda state, ring: True)
+    monkeypatch.setattr(voting_rights, "_is_younger", lambda state, ring: True)
 
 
 def who_abstains_counts_as_if_all_had_answered(monkeypatch: Monkey) -> None:
-    monkeypatch.setattr(ring_voting_rights, "_younger_from", lambda state: state.younger_from or state.ring.version)
+    monkeypatch.setattr(voting_rights, "_younger_from", lambda state: state.younger_from or state.ring.version)
 
 
 def who_is_lost_need_not_have_heard_of_all(monkeypatch: Monkey) -> None:
-    honest = ring_voting_rights._is_younger
+    honest = voting_rights._is_younger
 
     def is_younger(state: LedgerState, ring: RingValue) -> bool:
         sure = LedgerState(state.ring, state.memory, younger_from=state.ring.version)
         return honest(sure if state.memory == Memory.LOST else state, ring)
 
-    monkeypatch.setattr(ring_voting_rights, "_is_younger", is_younger)
+    monkeypatch.setattr(voting_rights, "_is_younger", is_younger)
 
 
 @pytest.mark.slow

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
-from quorate.core.errors import PeerError
-from quorate.core.membership.gossip import (
+from quorate.base.errors import PeerError
+from quorate.dynamo.gossip.gossip import (
     GROUPS,
     GossipDigest,
     GossipStates,

@@ -5,15 +5,15 @@ from __future__ import annotations
 import hypothesis.strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from quorate.core.causality.dotted_version_vectors import sync
-from quorate.core.errors import Overloaded
-from quorate.core.hints import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
-from quorate.core.ports import Space
-from quorate.core.record import Record, Sibling, check, decode_record, encode_record
-from quorate.node.storage.commit_queue import CommitQueue
-from quorate.node.storage.endings import EndingStore
-from quorate.node.storage.hints import HintStore
-from quorate.node.storage.pages import PageStore
+from quorate.base.errors import Overloaded
+from quorate.base.ports import Space
+from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
+from quorate.dynamo.hints.store import HintStore
+from quorate.dynamo.versions.dotted_version_vectors import sync
+from quorate.dynamo.versions.record import Record, Sibling, check, decode_record, encode_record
+from quorate.node.pages.replica.store import PageStore
+from quorate.node.retries.deduplication_store import EndingStore
+from quorate.storage.commit_queue import CommitQueue
 from tests.sampling import examples
 from tests.unit.small_cluster import DictEngine, Ports, World
 

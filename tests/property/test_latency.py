@@ -7,8 +7,8 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.admission.budget import TokenBudget
-from quorate.core.admission.read_latency import FLOOR_MS, QUANTILE, LatencyQuantile
+from quorate.base.admission.budget import TokenBudget
+from quorate.base.admission.read_latency import FLOOR_MS, QUANTILE, LatencyQuantile
 from tests.sampling import examples
 
 

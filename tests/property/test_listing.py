@@ -8,8 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.store import KeysPage, KeysRequest
-from quorate.node.serving import listing, replica
+from quorate.dynamo.quorum import replica
+from quorate.node.listing import listing
+from quorate.node.store import KeysPage, KeysRequest
 from tests.property.record_states import DEAD, LIVE, STATES
 from tests.sampling import examples
 from tests.unit.exchange_cluster import plant

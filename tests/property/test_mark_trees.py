@@ -9,25 +9,25 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.causality.actor import make_actor
-from quorate.core.causality.cell_writes import CellWrite
-from quorate.core.causality.dotted_version_vectors import sync
-from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
-from quorate.core.causality.missed_writes import replies_of
-from quorate.core.causality.write_rules import Rules
-from quorate.core.cells import EXPIRY, HASH, SORTED_SET, values
-from quorate.core.changes import ASSIGN, DELETE, Change
-from quorate.core.errors import CallerError
-from quorate.core.pages import layout
-from quorate.core.pages.excerpts import RecordWrite
-from quorate.core.pages.mark_trees import LARGE_TREES_KEPT_MS, MANY_TREES, TREES_MAX, trees_in
-from quorate.core.pages.members import PagedMembers
-from quorate.core.pages.merge import synced
-from quorate.core.pages.page_set import PageSet
-from quorate.core.record import Record, decode_record, encode_record
-from quorate.core.sorted_sets import PagedSortedSet, SortedSet
-from quorate.core.store import got
-from quorate.core.sums import DELIVERY_MS, MARKS_KEPT_MS, marks_in
+from quorate.base.errors import CallerError
+from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.dotted_version_vectors import sync
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.dynamo.versions.write_rules import Rules
+from quorate.node.crdt.changes import ASSIGN, DELETE, Change
+from quorate.node.crdt.elements import EXPIRY, HASH, SORTED_SET, values
+from quorate.node.crdt.missed_writes import replies_of
+from quorate.node.crdt.sorted_sets import PagedSortedSet, SortedSet
+from quorate.node.crdt.sums import DELIVERY_MS, MARKS_KEPT_MS, marks_in
+from quorate.node.crdt.writes import CellWrite
+from quorate.node.pages import layout
+from quorate.node.pages.mark_trees import LARGE_TREES_KEPT_MS, MANY_TREES, TREES_MAX, trees_in
+from quorate.node.pages.members import PagedMembers
+from quorate.node.pages.merge import synced
+from quorate.node.pages.page_set import PageSet
+from quorate.node.pages.partial_records import RecordWrite
+from quorate.node.store import got
 from tests.property.paged_records import FANOUT, changes_of, prepared, rehearsed, replicas, whole_keys, written
 from tests.sampling import examples
 

@@ -11,27 +11,27 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.causality.actor import make_actor
-from quorate.core.causality.cells import unseen_cells
-from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
-from quorate.core.causality.missed_writes import replies_of
-from quorate.core.causality.version_vectors import covers, descends
-from quorate.core.causality.write_rules import Rules
-from quorate.core.changes import Change
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import key_hash, storage_key
-from quorate.core.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL, NO_PREVIOUS
-from quorate.core.pages import layout
-from quorate.core.pages.contests import Contest, contest_if_paged, telling
-from quorate.core.pages.excerpts import RecordWrite
-from quorate.core.pages.selections import LongSelection
-from quorate.core.quorum.second_round import told
-from quorate.core.record import Context, Record, decode_record, encode_record
-from quorate.core.steps import finished
-from quorate.core.store import PutRequest, got
-from quorate.core.sums import marks_in
-from quorate.node.serving.paged_puts import PagedPuts
-from quorate.node.storage.new_versions import Coordinated
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import key_hash, storage_key
+from quorate.base.steps import finished
+from quorate.dynamo.quorum.second_round import told
+from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.new_versions import Coordinated
+from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record
+from quorate.dynamo.versions.version_vectors import covers, descends
+from quorate.dynamo.versions.write_rules import Rules
+from quorate.node.crdt.changes import Change
+from quorate.node.crdt.merge import unseen_cells
+from quorate.node.crdt.missed_writes import replies_of
+from quorate.node.crdt.sums import marks_in
+from quorate.node.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL, NO_PREVIOUS
+from quorate.node.pages import layout
+from quorate.node.pages.conflicts import Contest, contest_if_paged, telling
+from quorate.node.pages.partial_records import RecordWrite
+from quorate.node.pages.replica.paged_puts import PagedPuts
+from quorate.node.pages.selections import LongSelection
+from quorate.node.store import PutRequest, got
 from tests.property.paged_records import FANOUT, replicas, writes
 from tests.sampling import examples
 from tests.unit.small_cluster import SmallCluster

@@ -11,28 +11,28 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from quorate.core.causality.actor import make_actor
-from quorate.core.causality.cell_writes import CellWrite
-from quorate.core.causality.dotted_version_vectors import sync
-from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
-from quorate.core.causality.missed_writes import replies_of
-from quorate.core.causality.write_rules import EXPIRED_KEPT_MS, Rules
-from quorate.core.cells import EXPIRY, HASH, SORTED_SET, score_of
-from quorate.core.changes import ASSIGN, Change
-from quorate.core.pages import layout, tree
-from quorate.core.pages.adoption import BUILDERS, Adoption
-from quorate.core.pages.excerpts import RecordWrite
-from quorate.core.pages.long_edits import LongEdit
-from quorate.core.pages.long_writes import adapts, rehearsing
-from quorate.core.pages.members import Members, PagedMembers
-from quorate.core.pages.merge import synced
-from quorate.core.pages.page_log import entry_of, pages_in
-from quorate.core.pages.page_set import LEAF, PageSet, Row
-from quorate.core.pages.rehearsal import Rehearsal
-from quorate.core.pages.selections import Selection, selected, selecting
-from quorate.core.record import Cell, Record, decode_record, encode_record
-from quorate.core.sorted_sets import PagedSortedSet, Place, SortedSet
-from quorate.core.store import got
+from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.dotted_version_vectors import sync
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record import Cell, Record, decode_record, encode_record
+from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS, Rules
+from quorate.node.crdt.changes import ASSIGN, Change
+from quorate.node.crdt.elements import EXPIRY, HASH, SORTED_SET, score_of
+from quorate.node.crdt.missed_writes import replies_of
+from quorate.node.crdt.sorted_sets import PagedSortedSet, Place, SortedSet
+from quorate.node.crdt.writes import CellWrite
+from quorate.node.pages import layout, tree
+from quorate.node.pages.adoption import BUILDERS, Adoption
+from quorate.node.pages.incremental_write import Rehearsal
+from quorate.node.pages.long_edits import LongEdit
+from quorate.node.pages.long_writes import adapts, rehearsing
+from quorate.node.pages.members import Members, PagedMembers
+from quorate.node.pages.merge import synced
+from quorate.node.pages.page_log import entry_of, pages_in
+from quorate.node.pages.page_set import LEAF, PageSet, Row
+from quorate.node.pages.partial_records import RecordWrite
+from quorate.node.pages.selections import Selection, selected, selecting
+from quorate.node.store import got
 from tests.property.paged_records import (
     FANOUT,
     kinds,

@@ -14,8 +14,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.errors import PeerError
-from quorate.core.limits import (
+from quorate.base.errors import PeerError
+from quorate.base.limits import (
     FRAME_BYTES_MAX,
     HANDSHAKE_FRAME_BYTES_MAX,
     HANDSHAKE_TIMEOUT_MS,
@@ -24,10 +24,10 @@ from quorate.core.limits import (
     PEER_PING_INTERVAL_MS,
     PEER_SILENCE_TIMEOUT_MS,
 )
-from quorate.core.messages import Message, Read, ReadReply, Write, WriteReply
-from quorate.core.wire.codec import encode_messages
-from quorate.core.wire.framing import FrameReader
-from quorate.core.wire.handshake import Handshake, HandshakeRefused, Role
+from quorate.net.codec import encode_messages
+from quorate.net.framing import FrameReader
+from quorate.net.handshake import Handshake, HandshakeRefused, Role
+from quorate.node.messages import Message, Read, ReadReply, Write, WriteReply
 from tests.peer_cluster import credentials, make_identity
 from tests.property.peer_endpoint import MEMBERS, Endpoint, dialing_peer, frame, mutations
 from tests.sampling import examples

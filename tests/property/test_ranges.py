@@ -11,8 +11,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from quorate.core.store import KeysPage, KeysRequest, PutResult
-from quorate.node.serving import listing, replica
+from quorate.dynamo.quorum import replica
+from quorate.node.listing import listing
+from quorate.node.store import KeysPage, KeysRequest, PutResult
 from tests.property.record_states import DEAD, LIVE, STATES
 from tests.sampling import examples
 from tests.unit.exchange_cluster import plant

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.errors import PeerError
-from quorate.core.keyspace import storage_key
-from quorate.core.merkle.reconcile import Comparison, bounds_of_bucket, check_listing
+from quorate.base.errors import PeerError
+from quorate.base.keyspace import storage_key
+from quorate.dynamo.repair.reconcile import Comparison, bounds_of_bucket, check_listing
 from tests.sampling import examples
 
 KEYS = [b"%c" % letter for letter in range(ord("a"), ord("j"))]

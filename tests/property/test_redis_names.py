@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from redis.crc import key_slot
 
-from quorate.core.keyspace import canonical_name, slot_of_name, split_name
+from quorate.base.keyspace import canonical_name, slot_of_name, split_name
 from tests.sampling import examples
 from tests.unit.resp_session import Session
 

@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.ring.claim import claim
-from quorate.core.ring.create import create_ring
-from quorate.core.ring.placement import check_ring
-from quorate.core.ring.preference import PreferenceLists
-from quorate.core.ring.ring import Member, Ring
+from quorate.dynamo.ring.claim import claim
+from quorate.dynamo.ring.create import create_ring
+from quorate.dynamo.ring.placement import check_ring
+from quorate.dynamo.ring.preference import PreferenceLists
+from quorate.dynamo.ring.ring import Member, Ring
 from tests.sampling import examples
 
 CLUSTER = "c" * 32

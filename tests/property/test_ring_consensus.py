@@ -16,12 +16,14 @@ from typing import Any, Final
 import pytest
 from msgspec.structs import replace
 
-from quorate.core.membership import ring_acceptor, ring_chain, ring_proposer
-from quorate.core.membership import ring_consensus as rc
-from quorate.core.membership.ring_acceptor import Acceptor
-from quorate.core.membership.ring_chain import RingChain
-from quorate.core.membership.ring_ledger import LedgerState, Memory
-from quorate.core.membership.ring_proposer import Proposer
+from quorate.node.membership.paxos import acceptor
+from quorate.node.membership.paxos import chain as ring_chain
+from quorate.node.membership.paxos import proposer as ring_proposer
+from quorate.node.membership.paxos import protocol as rc
+from quorate.node.membership.paxos.acceptor import Acceptor
+from quorate.node.membership.paxos.chain import RingChain
+from quorate.node.membership.paxos.ledger import LedgerState, Memory
+from quorate.node.membership.paxos.proposer import Proposer
 from tests.property.ring_network import Network, genesis, live, planned
 from tests.sampling import first_of
 
@@ -208,7 +210,7 @@ def votes_on_an_older_ring(monkeypatch: Monkey) -> None:
             return self._ledger.free(rc.Promise(message.base, message.ballot, None))
         return self._ledger.free(rc.Assent(message.base, message.ballot))
 
-    monkeypatch.setattr(ring_acceptor.Acceptor, "_refused", lax)
+    monkeypatch.setattr(acceptor.Acceptor, "_refused", lax)
 
 
 def hasty(network: Network) -> None:

@@ -12,15 +12,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.errors import CallerError
-from quorate.core.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
-from quorate.core.ring.advance import Quorum, may_advance, sources_awaited
-from quorate.core.ring.create import create_ring
-from quorate.core.ring.joint import JointPlacements
-from quorate.core.ring.plan import Plan, plan_force, plan_join, plan_leave, plan_replace, plan_weight, start
-from quorate.core.ring.preference import PreferenceLists
-from quorate.core.ring.ring import Member
-from quorate.core.ring.transition import Side, Stage, StagedRing, abort, begin, move_member, next_stage, staged
+from quorate.base.errors import CallerError
+from quorate.dynamo.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
+from quorate.dynamo.ring.create import create_ring
+from quorate.dynamo.ring.joint import JointPlacements
+from quorate.dynamo.ring.preference import PreferenceLists
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.transition import Side, Stage, StagedRing, abort, begin, move_member, next_stage, staged
+from quorate.node.membership.plans.advance import Quorum, may_advance, sources_awaited
+from quorate.node.membership.plans.plan import Plan, plan_force, plan_join, plan_leave, plan_replace, plan_weight, start
 from tests.property.transition_model import (
     DEFAULT,
     LARGE,

@@ -17,11 +17,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.core.membership import ring_consensus as rc
-from quorate.core.membership.ring_chain import RingChain
-from quorate.core.membership.ring_ledger import Held, LedgerState, Memory
-from quorate.core.membership.ring_proposer import Proposer
-from quorate.core.membership.ring_voter_recovery import RecoveryRound
+from quorate.node.membership.paxos import protocol as rc
+from quorate.node.membership.paxos.chain import RingChain
+from quorate.node.membership.paxos.ledger import Held, LedgerState, Memory
+from quorate.node.membership.paxos.proposer import Proposer
+from quorate.node.membership.paxos.recovery import RecoveryRound
 from tests.property.ring_network import genesis, planned
 
 BASE = genesis((1, 2, 3))

@@ -6,10 +6,10 @@ import random
 
 import pytest
 
-from quorate.core.cells import HYPERLOGLOG
-from quorate.core.hyperloglog import registers_of
-from quorate.core.record_types import Cell
-from quorate.core.sketches import Sketch, sketch_in
+from quorate.dynamo.versions.record_types import Cell
+from quorate.node.crdt.elements import HYPERLOGLOG
+from quorate.node.crdt.hyperloglog import registers_of
+from quorate.node.crdt.sketches import Sketch, sketch_in
 
 
 @pytest.mark.parametrize("seed", range(3))

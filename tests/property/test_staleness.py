@@ -11,10 +11,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.limits import STALENESS_GENERATION_MS, STALENESS_PEER_SAMPLES_MIN
-from quorate.core.staleness.figures import configurations, links_of, resolution
-from quorate.core.staleness.one_way_latencies import BUCKETS, LOWER_MS, Draw, OneWayLatencies, bucket_of, draw_from
-from quorate.core.staleness.trials import TIMES_MS, Link, Trials, lags
+from quorate.base.limits import STALENESS_GENERATION_MS, STALENESS_PEER_SAMPLES_MIN
+from quorate.node.reports.staleness.figures import configurations, links_of, resolution
+from quorate.node.reports.staleness.one_way_latencies import (
+    BUCKETS,
+    LOWER_MS,
+    Draw,
+    OneWayLatencies,
+    bucket_of,
+    draw_from,
+)
+from quorate.node.reports.staleness.trials import TIMES_MS, Link, Trials, lags
 
 pytestmark = pytest.mark.slow
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.quorum import get_tally, put_tally
-from quorate.core.quorum.get_tally import GetTally
-from quorate.core.quorum.put_tally import PutTally
+from quorate.dynamo.quorum import get_tally, put_tally
+from quorate.dynamo.quorum.get_tally import GetTally
+from quorate.dynamo.quorum.put_tally import PutTally
 from tests.sampling import examples
 
 REPLICAS = (1, 2, 3, 4, 5)

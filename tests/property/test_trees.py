@@ -14,17 +14,17 @@ from hypothesis import given
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 from msgspec.structs import replace
 
-from quorate.core.buckets import BucketSettings, BucketTable
-from quorate.core.envelope import unpack
-from quorate.core.errors import DamagedRecord
-from quorate.core.merkle.trees import Forest, HashTree, children, leaf_of, widths
-from quorate.core.ports import Space
-from quorate.core.record import EMPTY_CONTEXT, Record, Sibling, encode_record
-from quorate.core.ring.metadata import ClusterMetadata, to_value
-from quorate.core.ring.transition import Side, begin
-from quorate.core.store import PutRequest
-from quorate.node.options import NodeOptions
-from quorate.node.storage import trees as trees_module
+from quorate.base.errors import DamagedRecord
+from quorate.base.options import NodeOptions
+from quorate.base.ports import Space
+from quorate.dynamo.repair import trees as trees_module
+from quorate.dynamo.repair.merkle import Forest, HashTree, children, leaf_of, widths
+from quorate.dynamo.ring.buckets import BucketSettings, BucketTable
+from quorate.dynamo.ring.metadata import ClusterMetadata, to_value
+from quorate.dynamo.ring.transition import Side, begin
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, encode_record
+from quorate.node.store import PutRequest
+from quorate.storage.envelope import unpack
 from tests.sampling import examples
 from tests.unit.small_cluster import SmallCluster
 from tests.unit.tree_twin import differing

@@ -5,9 +5,12 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.causality.actor import ACTOR_MAX
-from quorate.core.limits import CONTENT_TYPE_BYTES_MAX, CONTEXT_ENTRIES_MAX, KEY_BYTES_MAX
-from quorate.core.messages import (
+from quorate.base.limits import CONTENT_TYPE_BYTES_MAX, CONTEXT_ENTRIES_MAX, KEY_BYTES_MAX
+from quorate.dynamo.versions.actor import ACTOR_MAX
+from quorate.dynamo.versions.record import Context, Sibling
+from quorate.dynamo.versions.record_types import Ballot
+from quorate.net.codec import encode_messages, weigh
+from quorate.node.messages import (
     ForwardPut,
     ForwardReply,
     HintedWrite,
@@ -18,10 +21,7 @@ from quorate.core.messages import (
     RegisterReply,
     Write,
 )
-from quorate.core.record import Context, Sibling
-from quorate.core.record_types import Ballot
-from quorate.core.store import GetResult, PutRequest
-from quorate.core.wire.codec import encode_messages, weigh
+from quorate.node.store import GetResult, PutRequest
 from tests.sampling import examples
 
 MOST = (1 << 64) - 1

@@ -19,10 +19,10 @@ from random import Random
 
 import msgspec
 
-from quorate.core.ring.advance import Quorum, may_advance, sources_awaited
-from quorate.core.ring.joint import Change, JointPlacement, JointPlacements
-from quorate.core.ring.ring import Member
-from quorate.core.ring.transition import Side, Stage, StagedRing, abort, begin, connecting, next_stage
+from quorate.dynamo.ring.joint import Change, JointPlacement, JointPlacements
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.transition import Side, Stage, StagedRing, abort, begin, connecting, next_stage
+from quorate.node.membership.plans.advance import Quorum, may_advance, sources_awaited
 
 STATES_MAX = 60_000
 DEFAULT = Quorum(3, 2, 2)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from quorate.core.feature_level import FEATURE_LEVEL_MIN
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from tests.releases.installed import FIRST, PREVIOUS, SECOND, Release
 
 

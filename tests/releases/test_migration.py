@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 
-from quorate.core.feature_level import FEATURE_LEVEL_MIN, UPGRADE_ADVICE
+from quorate.base.feature_level import FEATURE_LEVEL_MIN, UPGRADE_ADVICE
 from tests.releases.installed import CURRENT, FIRST, PREVIOUS, SECOND
 from tests.settled import eventually
 

@@ -10,7 +10,7 @@ import pytest
 import redis
 
 import quorate
-from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from tests.releases.contents import Contents
 from tests.releases.installed import CURRENT, PREVIOUS, SECOND
 from tests.settled import eventually

@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 
-from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, UPGRADE_ADVICE
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, UPGRADE_ADVICE
 from tests.releases.application import BUCKETS
 from tests.releases.contents import Contents
 from tests.releases.deployment import COMMAND_TIMEOUT_S

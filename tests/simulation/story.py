@@ -4,14 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from quorate.core.store import (
-    Admin,
-    Failure,
-    GetRequest,
-    GetResult,
-    PutRequest,
-    PutResult,
-)
+from quorate.node.store import Admin, Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate_testing.sim.run import SimOptions, Simulation
 
 BUCKET = b"carts"

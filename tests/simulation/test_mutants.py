@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from quorate.core.errors import CallerError
-from quorate.core.quorum.put_tally import PutTally
-from quorate.node.serving.put_operation import PutOperation
-from quorate.node.storage.records import RecordStore
+from quorate.base.errors import CallerError
+from quorate.dynamo.quorum.put_operation import PutOperation
+from quorate.dynamo.quorum.put_tally import PutTally
+from quorate.dynamo.versions.records import RecordStore
 from quorate_testing.sim.faults.kinds import ALL_KINDS
 from quorate_testing.sim.history import Violation
 from quorate_testing.sim.mutants.hunt import SEEDS_MAX, Hunt, hunt, hunt_ranges, median_seeds, seen_by

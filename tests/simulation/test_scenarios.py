@@ -5,20 +5,14 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from quorate.core.errors import StorageError
-from quorate.core.membership.ring_ledger import LedgerState
-from quorate.core.ports import Space
-from quorate.core.record import EMPTY_CONTEXT
-from quorate.core.ring.metadata import of_value
-from quorate.core.store import (
-    Failure,
-    KeysPage,
-    KeysRequest,
-    MembershipChange,
-    PutResult,
-)
-from quorate.node.ring.keeper import LEDGER_KEY
-from quorate.node.storage.documents import opened
+from quorate.base.errors import StorageError
+from quorate.base.ports import Space
+from quorate.dynamo.ring.metadata import of_value
+from quorate.dynamo.versions.record import EMPTY_CONTEXT
+from quorate.node.membership.current_ring import LEDGER_KEY
+from quorate.node.membership.paxos.ledger import LedgerState
+from quorate.node.store import Failure, KeysPage, KeysRequest, MembershipChange, PutResult
+from quorate.storage.documents import opened
 from tests.planted_bugs import caught
 from tests.simulation.story import BUCKET, Story
 

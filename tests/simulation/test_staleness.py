@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from quorate.core.store import Admin, Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.node.store import Admin, Failure, GetRequest, GetResult, PutRequest, PutResult
 from tests.simulation.story import BUCKET, Story
 from tests.simulation.tiers import tiers
 
@@ -24,7 +24,7 @@ TOLERANCE = 0.075
 """Three standard deviations of an observed share at its worst, 0.5."""
 LATE = 0.05
 """By so much more a share may be told too low. The least delay that ages are counted from is let rise by a thousandth
-of the time (`core.wire.age`): some half a millisecond on links as slow and as idle as these."""
+of the time (`net.age`): some half a millisecond on links as slow and as idle as these."""
 AFTER_MS = (5.0, 0.0, 1.0, 20.0)
 
 

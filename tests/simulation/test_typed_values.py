@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core.causality.cell_writes import CellWrite
-from quorate.core.cells import COUNTER, HASH, SET
-from quorate.core.changes import ADD, ASSIGN, REMOVE, Change
-from quorate.core.keyspace import storage_key
+from quorate.base.keyspace import storage_key
+from quorate.node.crdt.changes import ADD, ASSIGN, REMOVE, Change
+from quorate.node.crdt.elements import COUNTER, HASH, SET
+from quorate.node.crdt.writes import CellWrite
 from quorate_testing.sim.cell_client import BUCKET_CELLS, CellHistory, CellReadEntry, CellWriteEntry, check_cells
 from quorate_testing.sim.history import History
 from quorate_testing.sim.options import SimOptions

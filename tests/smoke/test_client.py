@@ -9,7 +9,7 @@ import pytest
 
 import quorate
 import quorate.aio
-from quorate.core.errors import CallerError, SiblingsError
+from quorate.base.errors import CallerError, SiblingsError
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster
 from tests.settled import eventually
 

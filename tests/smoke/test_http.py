@@ -8,8 +8,8 @@ from urllib.parse import quote_from_bytes
 import pytest
 import redis
 
-from quorate.core.errors import Unavailable
-from quorate.core.keyspace import canonical_name
+from quorate.base.errors import Unavailable
+from quorate.base.keyspace import canonical_name
 from tests.conftest import EVENT_TIMEOUT_S, Cluster
 from tests.http_requests import Reply, ask
 from tests.patience import answered

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from quorate.core.errors import OutcomeUnknown, Unavailable
+from quorate.base.errors import OutcomeUnknown, Unavailable
 
 
 class FakeSibling:

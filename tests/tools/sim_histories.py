@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from quorate.core.causality.actor import make_actor
-from quorate.core.envelope import digest_of, pack
-from quorate.core.ports import Space
-from quorate.core.record import TOMBSTONE, VALUE, Record, Sibling, VersionVector, encode_record
+from quorate.base.ports import Space
+from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling, VersionVector, encode_record
+from quorate.storage.envelope import digest_of, pack
 from quorate_testing.sim.history import Ack, Violation, WriteEntry
 from quorate_testing.sim.observer import Observer
 

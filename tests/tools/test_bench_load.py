@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import uvloop
 
-from quorate.core.errors import OutcomeUnknown, Unavailable
+from quorate.base.errors import OutcomeUnknown, Unavailable
 from quorate_testing.bench.arrivals import TICK_S, closed_loop, open_loop
 from quorate_testing.bench.checked import CheckedBench
 from quorate_testing.bench.load import Bench, Load

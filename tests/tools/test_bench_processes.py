@@ -9,7 +9,7 @@ from multiprocessing import Pipe
 
 import pytest
 
-from quorate.core.errors import QuorateError
+from quorate.base.errors import QuorateError
 from quorate_testing.bench import processes
 from quorate_testing.bench.load import Load
 from quorate_testing.bench.processes import Cluster, ProcessLost, receive, run_phases

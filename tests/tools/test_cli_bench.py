@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from quorate.base.errors import Unavailable
 from quorate.cli.main import run
-from quorate.core.errors import Unavailable
 from tests.tools.bench_fakes import FakeBucket, FakeCluster
 
 pytestmark = pytest.mark.usefixtures("counted_load")

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from quorate.core.envelope import digest_of, pack
-from quorate.core.hints import Hint, hint_key, pack_hint
-from quorate.core.ports import Space
-from quorate.core.record import Record, Sibling, VersionVector, encode_record
+from quorate.base.ports import Space
+from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint
+from quorate.dynamo.versions.record import Record, Sibling, VersionVector, encode_record
+from quorate.storage.envelope import digest_of, pack
 from quorate_testing.sim.checkers import (
     NOTHING,
     check_failed_never_appears,

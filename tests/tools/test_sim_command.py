@@ -14,8 +14,8 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
+from quorate.base.errors import CallerError
 from quorate.cli.exit_codes import INTERRUPTED
-from quorate.core.errors import CallerError
 from quorate_testing.cli import sim_batch
 from quorate_testing.cli import sim_command as module
 from quorate_testing.sim.batch import Difference, replay_command

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.ports import OpenReport, Space, Witness
+from quorate.base.ports import OpenReport, Space, Witness
 from quorate_testing.sim.disk import Disk
 from tests.conformance.sim_lab import SimLab
 

@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.errors import StorageError
-from quorate.core.ports import Engine, Space
-from quorate.core.store import Failure, PutRequest, PutResult
+from quorate.base.errors import StorageError
+from quorate.base.ports import Engine, Space
 from quorate.node.node import Node
-from quorate.node.storage.commit_queue import CommitQueue
+from quorate.node.store import Failure, PutRequest, PutResult
+from quorate.storage.commit_queue import CommitQueue
 from quorate_testing.sim.disk import Disk, Operation, SimEngine
 from quorate_testing.sim.faults import DISK_ERROR, DISK_FULL, READ_ONLY
 from quorate_testing.sim.loop import Process, VirtualLoop

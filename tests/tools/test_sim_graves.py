@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from quorate.core.envelope import digest_of, pack
-from quorate.core.ports import Space
-from quorate.core.record import TOMBSTONE, VALUE, Record, Sibling, VersionVector, encode_record
+from quorate.base.ports import Space
+from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling, VersionVector, encode_record
+from quorate.storage.envelope import digest_of, pack
 from quorate_testing.sim.checkers import check_answers, check_listings, check_no_loss, check_quorum_reads
 from quorate_testing.sim.graves import Graves, dead_since_ms
 from quorate_testing.sim.history import Ack, History, ListEntry, ReadEntry, Violation, WriteEntry

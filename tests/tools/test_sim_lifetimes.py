@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from quorate.core.causality.version_vectors import BLOCK
-from quorate.core.record import LIFETIME_CHANGED, Record, Sibling
+from quorate.dynamo.versions.record import LIFETIME_CHANGED, Record, Sibling
+from quorate.dynamo.versions.version_vectors import BLOCK
 from quorate_testing.sim.checkers import check_nothing_written_again
 from quorate_testing.sim.history import History, LifetimeEntry
 from quorate_testing.sim.keeper import check_lifetimes

@@ -7,9 +7,9 @@ from math import inf
 
 import pytest
 
-from quorate.core.limits import PEER_PING_INTERVAL_MS, PEER_SILENCE_TIMEOUT_MS
-from quorate.core.messages import Candidacy, CandidacyReply, Message, StatusRequest
-from quorate.core.ring.transition import Departed
+from quorate.base.limits import PEER_PING_INTERVAL_MS, PEER_SILENCE_TIMEOUT_MS
+from quorate.dynamo.ring.transition import Departed
+from quorate.node.messages import Candidacy, CandidacyReply, Message, StatusRequest
 from quorate_testing.sim.clocks import MachineClock
 from quorate_testing.sim.layout import Layout, make_ring
 from quorate_testing.sim.loop import Process, VirtualLoop

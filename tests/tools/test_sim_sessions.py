@@ -8,8 +8,8 @@ import re
 
 import pytest
 
-from quorate.core.causality.version_vectors import join
-from quorate.core.record import Record, VersionVector
+from quorate.dynamo.versions.record import Record, VersionVector
+from quorate.dynamo.versions.version_vectors import join
 from quorate_testing.sim.graves import Graves
 from quorate_testing.sim.history import Ack, History, ReadEntry, Source, Violation, WriteEntry, covers
 from quorate_testing.sim.observer import Observer

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from quorate_testing.sim.history import Violation
 from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.replay import names_of, ranges_of

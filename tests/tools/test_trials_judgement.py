@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from quorate.adapters.runtime.system import SystemClock
-from quorate.core.record import Record, Sibling, encode_record
+from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate_testing.sim.history import Ack, WriteEntry
 from quorate_testing.sim.observer import Observer
 from quorate_testing.trials.clocks import OffsetClock, set_offset

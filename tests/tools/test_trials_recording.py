@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from quorate.adapters.storage.memory import MemoryEngine
-from quorate.core.errors import StorageError
-from quorate.core.ports import Cancellable, Space, WriteOperation
+from quorate.base.errors import StorageError
+from quorate.base.ports import Cancellable, Space, WriteOperation
 from quorate_testing.trials.recording import RecordingEngine, incarnation_numbers, incarnation_path, read_incarnation
 
 NAME = "n1"

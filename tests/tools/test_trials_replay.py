@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from quorate.adapters.storage.memory import MemoryEngine
-from quorate.core.causality.actor import make_actor
-from quorate.core.envelope import digest_of, pack
-from quorate.core.hints import Hint, hint_key, pack_hint
-from quorate.core.ports import Cancellable, Engine, Space
-from quorate.core.record import Record, Sibling, encode_record
+from quorate.base.ports import Cancellable, Engine, Space
+from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint
+from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.record import Record, Sibling, encode_record
+from quorate.storage.envelope import digest_of, pack
 from quorate_testing.sim.history import Ack, WriteEntry
 from quorate_testing.trials.recording import RecordingEngine
 from quorate_testing.trials.replay import Replay

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from quorate.core.bucket_sizes import SizesPage, SizesRequest
-from quorate.core.envelope import unpack
-from quorate.core.keyspace import split_storage_key
-from quorate.core.merged_records import merged_records
-from quorate.core.ports import Space
-from quorate.core.store import Admin, Failure, PutRequest, RestoredRecord
+from quorate.base.keyspace import split_storage_key
+from quorate.base.ports import Space
+from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
+from quorate.node.restore.merged_records import merged_records
+from quorate.node.store import Admin, Failure, PutRequest, RestoredRecord
+from quorate.storage.envelope import unpack
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.core.cells import COUNTER, HASH, SET, values
-from quorate.core.changes import ADD, ASSIGN, REMOVE, Change
-from quorate.core.record import Record, decode_record
-from quorate.core.store import Failure, GetResult, PutRequest, PutResult
+from quorate.dynamo.versions.record import Record, decode_record
+from quorate.node.crdt.changes import ADD, ASSIGN, REMOVE, Change
+from quorate.node.crdt.elements import COUNTER, HASH, SET, values
+from quorate.node.store import Failure, GetResult, PutRequest, PutResult
 from tests.unit.small_cluster import SmallCluster
 
 TIMEOUT_MS = 1_000

@@ -14,8 +14,8 @@ from contextlib import ExitStack
 import hiredis
 import msgspec
 
-from quorate.core.keyspace import slot_of_name
-from quorate.core.ring.ring import Member, Ring
+from quorate.base.keyspace import slot_of_name
+from quorate.dynamo.ring.ring import Member, Ring
 from tests.free_ports import held_port
 
 HANG = object()

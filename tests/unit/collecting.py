@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from quorate.core.store import GetResult, PutResult
-from quorate.node.options import NodeOptions
-from quorate.node.peers.steps import run
+from quorate.base.options import NodeOptions
+from quorate.net.waits import run
+from quorate.node.store import GetResult, PutResult
 from tests.unit.small_cluster import SmallCluster
 
 QUIET_MS = 10_000

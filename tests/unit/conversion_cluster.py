@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.core.cells import COUNTER
-from quorate.core.changes import ADD, Change
-from quorate.core.messages import HoldsAsk, Message
-from quorate.core.ring.transition import Stage
-from quorate.core.store import Admin, GetResult, PutResult
+from quorate.dynamo.ring.transition import Stage
+from quorate.node.crdt.changes import ADD, Change
+from quorate.node.crdt.elements import COUNTER
+from quorate.node.messages import HoldsAsk, Message
+from quorate.node.store import Admin, GetResult, PutResult
 from tests.unit.membership_cluster import MembershipCluster
 
 

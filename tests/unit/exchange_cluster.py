@@ -7,16 +7,16 @@ from typing import Any
 
 import msgspec
 
-from quorate.core.causality.actor import make_actor
-from quorate.core.causality.dotted_version_vectors import sync
-from quorate.core.envelope import digest_of, pack, unpack
-from quorate.core.keyspace import canonical_name, slot_of_name, storage_key
-from quorate.core.messages import LeafKeys, LeafKeysReply, Message, TreeRoots, TreeRootsReply, Write, WriteReply
-from quorate.core.ports import Space
-from quorate.core.record import TOMBSTONE, VALUE, Record, Sibling, decode_record, encode_record
-from quorate.node.healing.anti_entropy import AntiEntropy
-from quorate.node.healing.exchange import ExchangeFigures
-from quorate.node.peers.steps import run
+from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
+from quorate.base.ports import Space
+from quorate.dynamo.repair.anti_entropy import AntiEntropy
+from quorate.dynamo.repair.exchange import ExchangeFigures
+from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.dotted_version_vectors import sync
+from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling, decode_record, encode_record
+from quorate.net.waits import run
+from quorate.node.messages import LeafKeys, LeafKeysReply, Message, TreeRoots, TreeRootsReply, Write, WriteReply
+from quorate.storage.envelope import digest_of, pack, unpack
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -101,7 +101,7 @@ def sent(cluster: SmallCluster, *kinds: type) -> list[Any]:
 
 
 def weight(messages: list[Message]) -> int:
-    from quorate.core.wire.codec import encode_messages
+    from quorate.net.codec import encode_messages
 
     return sum(len(encode_messages([message])) for message in messages)
 

@@ -11,19 +11,19 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from quorate.core.bucket_sizes import SizesPage, SizesRequest
-from quorate.core.buckets import BucketProperties, BucketTable
-from quorate.core.causality.cell_writes import CellWrite
-from quorate.core.causality.dotted_version_vectors import change_lifetime, context_of, live_siblings, update
-from quorate.core.changes import IF_PRESENT, IF_UNCHANGED
-from quorate.core.errors import CallerError, WrongType
-from quorate.core.indexes.queries import IndexesDocument
-from quorate.core.keyspace import ALL_BUCKETS, canonical_name
-from quorate.core.limits import CLOCK_SKEW_MAX_MS, GRACE_DEFAULT_MS
-from quorate.core.merged_backups import Source
-from quorate.core.record import TOMBSTONE, VALUE, Context, Record
-from quorate.core.ring.ring import Member, Ring
-from quorate.core.store import (
+from quorate.base.errors import CallerError, WrongType
+from quorate.base.keyspace import ALL_BUCKETS, canonical_name
+from quorate.base.limits import CLOCK_SKEW_MAX_MS, GRACE_DEFAULT_MS
+from quorate.dynamo.ring.buckets import BucketProperties, BucketTable
+from quorate.dynamo.ring.ring import Member, Ring
+from quorate.dynamo.versions.dotted_version_vectors import change_lifetime, context_of, live_siblings, update
+from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Context, Record
+from quorate.node.crdt.changes import IF_PRESENT, IF_UNCHANGED
+from quorate.node.crdt.writes import CellWrite
+from quorate.node.indexes.queries import IndexesDocument
+from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
+from quorate.node.restore.merged_backups import Source
+from quorate.node.store import (
     NO_REMEDY,
     Admin,
     Failure,
@@ -42,8 +42,8 @@ from quorate.core.store import (
     RotationStep,
     got,
 )
-from quorate.core.transactions import CommitRequest, CommitResult
-from quorate.core.users import PasswordHash, User, UserChange, changed_users, users_document, without_user
+from quorate.node.transactions.protocol import CommitRequest, CommitResult
+from quorate.node.users.users import PasswordHash, User, UserChange, changed_users, users_document, without_user
 
 ACTOR = (1 << 48) | 1
 PARTITIONS = 64

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from quorate.core.ports import Space
-from quorate.core.store import PutResult
-from quorate.node.healing.filling import FILLING_KEY
+from quorate.base.ports import Space
+from quorate.dynamo.repair.bootstrap import FILLING_KEY
+from quorate.node.store import PutResult
 from tests.unit.small_cluster import SmallCluster
 
 KEYS = [b"k%d" % index for index in range(20)]

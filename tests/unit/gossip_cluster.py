@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from quorate.core.membership.gossip import Gossip, GossipMessage, MemberFacts, RingRank
+from quorate.dynamo.gossip.gossip import Gossip, GossipMessage, MemberFacts, RingRank
 from quorate_testing.sim.random_streams import SeededRng
 
 RING = (0, 1)

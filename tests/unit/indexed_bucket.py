@@ -6,7 +6,7 @@ import json
 import random
 from typing import Any
 
-from quorate.core.ports import Space
+from quorate.base.ports import Space
 from quorate.node.indexes.builds import ROWS
 from tests.unit.cluster_client import ClusterClient, call, server_of
 from tests.unit.membership_cluster import MembershipCluster

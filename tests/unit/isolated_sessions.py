@@ -6,7 +6,7 @@ from typing import Any
 
 import hiredis
 
-from quorate.core.buckets import BucketProperties
+from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.cluster_client import server_of
 from tests.unit.resp_session import FakeTransport, command, parse_replies
 from tests.unit.small_cluster import SmallCluster

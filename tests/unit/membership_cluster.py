@@ -8,15 +8,15 @@ from typing import Any
 
 import msgspec
 
-from quorate.core.keyspace import split_storage_key
-from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.messages import Candidacy, CandidacyReply, Message, StandingReply
-from quorate.core.ports import Space
-from quorate.core.ring.metadata import of_value
-from quorate.core.ring.ring import Member
-from quorate.core.ring.transition import Stage, StagedRing
-from quorate.core.store import Admin, Failure, GetResult, MembershipChange, PutResult
-from quorate.node.ring.plan_driver import UNASKED
+from quorate.base.keyspace import split_storage_key
+from quorate.base.ports import Space
+from quorate.dynamo.ring.metadata import of_value
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.transition import Stage, StagedRing
+from quorate.node.membership.paxos.protocol import RingValue
+from quorate.node.membership.plans.driver import UNASKED
+from quorate.node.messages import Candidacy, CandidacyReply, Message, StandingReply
+from quorate.node.store import Admin, Failure, GetResult, MembershipChange, PutResult
 from tests.unit.small_cluster import SmallCluster, member
 from tests.unit.tree_twin import differing, digests_in
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.core.buckets import BucketProperties
-from quorate.core.messages import Message
-from quorate.core.record import Context
-from quorate.core.store import Failure, GetResult, PutResult
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.versions.record import Context
+from quorate.node.messages import Message
+from quorate.node.store import Failure, GetResult, PutResult
 from tests.unit.cluster_client import session_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import command

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from quorate.core.buckets import BucketProperties, Conflicts
-from quorate.core.pages.page_log import LOGS
-from quorate.core.pages.page_set import LEAF, PAGES
-from quorate.core.ports import Space
-from quorate.node.options import NodeOptions
+from quorate.base.options import NodeOptions
+from quorate.base.ports import Space
+from quorate.dynamo.ring.buckets import BucketProperties, Conflicts
+from quorate.node.pages.page_log import LOGS
+from quorate.node.pages.page_set import LEAF, PAGES
 from tests.unit.cluster_client import ClusterClient, server_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster

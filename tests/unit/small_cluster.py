@@ -10,25 +10,25 @@ from typing import Any
 
 import msgspec
 
-from quorate.core.buckets import BucketProperties, BucketTable, copies_for, table_with
-from quorate.core.causality.write_rules import EXPIRED_KEPT_MS
-from quorate.core.envelope import unpack
-from quorate.core.feature_level import FEATURE_LEVEL_MAX
-from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.messages import Message
-from quorate.core.ports import Space
-from quorate.core.record import Context
-from quorate.core.ring.create import create_ring
-from quorate.core.ring.metadata import ClusterMetadata, to_value
-from quorate.core.ring.ring import Member
-from quorate.core.ring.secrets import ClusterSecret
-from quorate.core.ring.succession import hosts_of
-from quorate.core.ring.transition import Departed, StagedRing, staged
-from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
-from quorate.node import ports as node_ports
+from quorate.base import node_ports
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.base.options import NodeOptions
+from quorate.base.ports import Space
+from quorate.dynamo.ring.buckets import BucketProperties, BucketTable, copies_for, table_with
+from quorate.dynamo.ring.create import create_ring
+from quorate.dynamo.ring.metadata import ClusterMetadata, to_value
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.transition import Departed, StagedRing, staged
+from quorate.dynamo.ring.view import BucketView
+from quorate.dynamo.versions.record import Context
+from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS
+from quorate.node.membership.paxos.protocol import RingValue
+from quorate.node.membership.plans.succession import hosts_of
+from quorate.node.membership.secrets import ClusterSecret
+from quorate.node.messages import Message
 from quorate.node.node import Node
-from quorate.node.options import NodeOptions
-from quorate.node.view import BucketView
+from quorate.node.store import Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.storage.envelope import unpack
 from tests.unit.small_machine import DictEngine, Ports, World
 
 _wire = msgspec.msgpack.Encoder()

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator, Mapping, MutableMapping, Sequenc
 from math import ceil
 
 from quorate.adapters.storage.memory import FRESH, CopiedPin, MemoryEngine
-from quorate.core.errors import StorageError
-from quorate.core.ports import OpenReport, Space, Witness, WriteOperation
+from quorate.base.errors import StorageError
+from quorate.base.ports import OpenReport, Space, Witness, WriteOperation
 from quorate_testing.sim.clocks import WALL_START_MS, MachineClock
 from quorate_testing.sim.loop import Callback, Process, Timer, VirtualLoop
 

@@ -10,13 +10,13 @@ import msgspec
 
 from quorate.api.dynamodb import service
 from quorate.api.dynamodb.call import Call
-from quorate.core import steps
-from quorate.core.users import EVERYTHING, Account
+from quorate.base import steps
 from quorate.data.database import Database
 from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.receipts import Attempt
 from quorate.data.tables.upkeep import Upkeep
+from quorate.node.users.users import EVERYTHING, Account
 from tests.unit.membership_cluster import MembershipCluster
 
 Document = dict[str, Any]

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 from urllib.parse import unquote_to_bytes
 
-from quorate.core.messages import PartialWrite, TakeNotice, Write
+from quorate.node.messages import PartialWrite, TakeNotice, Write
 from tests.unit.redis_cluster import AP, EU, US, Regions, TaggedCluster, on_key, send
 from tests.unit.resp_session import Session
 

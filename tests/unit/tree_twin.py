@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from quorate.core.envelope import unpack
-from quorate.core.errors import DamagedRecord
-from quorate.core.merkle.trees import HashTree
-from quorate.core.ports import Engine, Space
+from quorate.base.errors import DamagedRecord
+from quorate.base.ports import Engine, Space
+from quorate.dynamo.repair.merkle import HashTree
 from quorate.node.node import Node
+from quorate.storage.envelope import unpack
 
 
 def digests_in(engine: Engine) -> dict[bytes, int]:

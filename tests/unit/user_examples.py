@@ -5,8 +5,8 @@ from __future__ import annotations
 import base64
 from functools import lru_cache
 
-from quorate.core import users
-from quorate.core.users import SALT_BYTES, PasswordHash, User, hash_slowly
+from quorate.node.users import users
+from quorate.node.users.users import SALT_BYTES, PasswordHash, User, hash_slowly
 
 users._N = 2
 

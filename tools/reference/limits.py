@@ -8,10 +8,13 @@ from tools.reference.markdown import document, table
 
 from quorate.adapters.storage.rocksdb_options import PINNED_BUFFERS_MAX, WRITE_BUFFER_BYTES_DEFAULT
 from quorate.api import logins
+from quorate.base import limits
+from quorate.base.options import NodeOptions
 from quorate.cli.nodes import local_cluster
-from quorate.core import bucket_generations, buckets, limits, snapshots, users
-from quorate.core.ring import metadata
-from quorate.node.options import NodeOptions
+from quorate.dynamo.ring import buckets, metadata
+from quorate.node.buckets import bucket_epochs
+from quorate.node.transactions import snapshots
+from quorate.node.users import users
 from quorate.server import configuration
 
 _DAY_MS: Final = 86_400_000
@@ -134,7 +137,7 @@ _CLUSTER: Final = (
     ("Node name", f"{configuration.NAME_LENGTH_MAX} characters", ""),
     ("Weight", f"{limits.MEMBER_WEIGHT_MAX:,}", ""),
     ("Buckets with their own properties", f"{metadata.BUCKETS_MAX:,}", "Other buckets are unlimited."),
-    ("Buckets that were deleted or loaded", f"{bucket_generations.ENTRIES_MAX:,}",
+    ("Buckets that were deleted or loaded", f"{bucket_epochs.ENTRIES_MAX:,}",
      "The cluster forgets old ones that are still empty, while all members are up."),
     ("Users", f"{users.USERS_MAX:,}", f"Each can read {users.PATTERNS_MAX} buckets or prefixes, and write as many."),
     ("A user's password", f"{users.PASSWORD_LENGTH_MIN} characters to {_size(users.PASSWORD_BYTES_MAX)}", ""),

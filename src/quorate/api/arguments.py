@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from xxhash import xxh3_64_intdigest
 
-from quorate.core.byte_scans import decimal_in
-from quorate.core.errors import CallerError
-from quorate.core.limits import CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, OPERATION_ID_BYTES_MAX
+from quorate.base.byte_scans import decimal_in
+from quorate.base.errors import CallerError
+from quorate.base.limits import CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, OPERATION_ID_BYTES_MAX
 
 Convert = Callable[[bytes], Any]
 """From an argument's text to its value; raises `CallerError`."""

@@ -17,9 +17,9 @@ import logging
 from collections.abc import Callable, Container
 from typing import Final
 
-from quorate.core.ports import Scheduler
-from quorate.core.users import DEFAULT_USER
-from quorate.core.wire.address import without_passwords
+from quorate.base.ports import Scheduler
+from quorate.net.address import without_passwords
+from quorate.node.users.users import DEFAULT_USER
 
 REPEATED_MS: Final = 60_000.0
 KINDS_MAX: Final = 256

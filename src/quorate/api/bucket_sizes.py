@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from quorate.core.bucket_sizes import SizesPage, SizesRequest
-from quorate.core.keyspace import bucket_name, stored_bucket
-from quorate.core.steps import Wait, run
-from quorate.core.store import ClusterAdmin, Failure
-from quorate.core.users import Account
+from quorate.base.keyspace import bucket_name, stored_bucket
+from quorate.base.steps import Wait, run
+from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
+from quorate.node.store import ClusterAdmin, Failure
+from quorate.node.users.users import Account
 
 
 def readable_sizes(

@@ -33,9 +33,9 @@ from typing import Any, Final
 import msgspec
 
 from quorate.api.audit import ACCEPTED, OLD_PASSWORD, Audit, host_of
-from quorate.core.ports import Clock, Scheduler
-from quorate.core.ring.secrets import ClusterSecret
-from quorate.core.users import (
+from quorate.base.ports import Clock, Scheduler
+from quorate.node.membership.secrets import ClusterSecret
+from quorate.node.users.users import (
     DEFAULT_USER,
     EVERYTHING,
     NOTHING,
@@ -115,7 +115,7 @@ class Logins:
         self.audit = audit
         self.users: Mapping[str, User] = {}
         self.cluster_secrets: list[ClusterSecret] = []
-        """Access keys depend on them (`core.access_keys`). The newest is last."""
+        """Access keys depend on them (`node.users.access_keys`). The newest is last."""
         self.on_change: list[Callable[[], None]] = []
         """Called when users have changed: each open connection has to be `renewed`."""
         self.initial = DEFAULT if password is None else None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from quorate.core import limits
+from quorate.base import limits
 
 
 class Timeouts(msgspec.Struct, frozen=True):

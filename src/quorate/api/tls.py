@@ -15,7 +15,7 @@ import ssl
 from typing import cast
 
 from quorate._platform import set_socket_option
-from quorate.core.limits import TLS_RECEIVE_BYTES
+from quorate.base.limits import TLS_RECEIVE_BYTES
 
 
 def lacks_certificate(transport: asyncio.BaseTransport) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from quorate.core.errors import ConditionNotMet, OutcomeUnknown, QuorateError, SiblingsError, Unavailable
+from quorate.base.errors import ConditionNotMet, OutcomeUnknown, QuorateError, SiblingsError, Unavailable
 
 OK = 0
 ERROR = 1

@@ -21,10 +21,10 @@ import click
 from quorate import __version__
 from quorate._compiled import BUILD
 from quorate._process import turn_stdout_to_nowhere
+from quorate.base.errors import QuorateError
+from quorate.base.plain_text import printable
 from quorate.cli.exit_codes import BROKEN_PIPE, ERROR, INTERRUPTED, MEANINGS, Ended, exit_code
-from quorate.core.errors import QuorateError
-from quorate.core.plain_text import printable
-from quorate.core.wire.address import without_passwords
+from quorate.net.address import without_passwords
 
 GROUPS: dict[str, dict[str, tuple[str, str]]] = {
     "Run nodes": {

@@ -12,6 +12,8 @@ from ssl import SSLContext
 from time import monotonic
 from typing import Any, TypeVar, overload
 
+from quorate.base.errors import CallerError, ConditionNotMet, OutcomeUnknown, Overloaded, QuorateError, Unavailable
+from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.client.asynchronous_collections import Counter, Lifetime, Map, Set, SortedSet
 from quorate.client.asynchronous_feeds import Changes, set_feed
 from quorate.client.asynchronous_indexes import Index, ask_indexes
@@ -26,9 +28,7 @@ from quorate.client.values import Codec, Got, always_outrun, got_of_reply, merge
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key
 from quorate.client.wire.protocol import Command, Safety
-from quorate.core.errors import CallerError, ConditionNotMet, OutcomeUnknown, Overloaded, QuorateError, Unavailable
-from quorate.core.limits import REQUEST_TIMEOUT_DEFAULT_MS
-from quorate.core.ring.ring import Ring
+from quorate.dynamo.ring.ring import Ring
 
 T = TypeVar("T")
 

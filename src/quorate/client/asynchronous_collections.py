@@ -9,6 +9,7 @@ from collections.abc import ItemsView, Mapping
 from math import inf
 from typing import Any, Generic, TypeVar
 
+from quorate.base.errors import OutcomeUnknown, QuorateError, WrongType
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.values import Codec
 from quorate.client.wire.collection_commands import (
@@ -21,7 +22,6 @@ from quorate.client.wire.collection_commands import (
     TypedKey,
 )
 from quorate.client.wire.commands import Key
-from quorate.core.errors import OutcomeUnknown, QuorateError, WrongType
 
 T = TypeVar("T")
 CommandsT = TypeVar("CommandsT", bound=TypedKey)

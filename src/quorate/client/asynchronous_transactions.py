@@ -10,13 +10,13 @@ from collections.abc import Callable, Coroutine
 from time import monotonic
 from typing import Any, TypeVar
 
+from quorate.base.errors import Unavailable
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.policy.pauses import TransactionTime
 from quorate.client.values import Codec, Got
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Key
 from quorate.client.wire.transaction_log import Replies, TransactionLog
-from quorate.core.errors import Unavailable
 
 T = TypeVar("T")
 

@@ -9,6 +9,8 @@ from ssl import SSLContext
 from time import monotonic, sleep
 from typing import Any, TypeVar, overload
 
+from quorate.base.errors import CallerError, ConditionNotMet, OutcomeUnknown, Overloaded, QuorateError, Unavailable
+from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.client.calls.synchronous import SyncCalls
 from quorate.client.connections.credentials import credentials
 from quorate.client.connections.tls import without_scheme
@@ -23,9 +25,7 @@ from quorate.client.values import Codec, Got, always_outrun, got_of_reply, merge
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key
 from quorate.client.wire.protocol import Command, Safety
-from quorate.core.errors import CallerError, ConditionNotMet, OutcomeUnknown, Overloaded, QuorateError, Unavailable
-from quorate.core.limits import REQUEST_TIMEOUT_DEFAULT_MS
-from quorate.core.ring.ring import Ring
+from quorate.dynamo.ring.ring import Ring
 
 T = TypeVar("T")
 

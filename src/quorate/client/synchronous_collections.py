@@ -10,6 +10,7 @@ from collections.abc import ItemsView, Iterator, Mapping
 from math import inf
 from typing import Any, Final, Generic, TypeVar
 
+from quorate.base.errors import OutcomeUnknown, QuorateError, WrongType
 from quorate.client.calls.synchronous import SyncCalls
 from quorate.client.values import Codec
 from quorate.client.wire.collection_commands import (
@@ -22,7 +23,6 @@ from quorate.client.wire.collection_commands import (
     TypedKey,
 )
 from quorate.client.wire.commands import Key
-from quorate.core.errors import OutcomeUnknown, QuorateError, WrongType
 
 T = TypeVar("T")
 CommandsT = TypeVar("CommandsT", bound=TypedKey)

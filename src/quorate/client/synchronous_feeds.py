@@ -12,7 +12,7 @@ from quorate.client.wire import commands
 from quorate.client.wire.feed_commands import Change, changes_command, changes_of_reply, feed_command
 from quorate.client.wire.index_commands import index_command
 from quorate.client.wire.protocol import Command
-from quorate.core.indexes.feeds import POLL_MS, Repeats
+from quorate.node.indexes.feed_protocol import POLL_MS, Repeats
 
 
 class Changes:

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from time import monotonic, sleep
 from typing import Any, Final
 
+from quorate.base.errors import CallerError
 from quorate.client.calls.synchronous import SyncCalls
 from quorate.client.values import Codec, Got
 from quorate.client.wire import commands
 from quorate.client.wire.index_commands import Value, hits_of_reply, index_command, query_command
-from quorate.core.errors import CallerError
 
 _POLL_S: Final = 0.1
 

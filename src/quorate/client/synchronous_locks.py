@@ -6,8 +6,8 @@ from __future__ import annotations
 from time import sleep
 from typing import Any
 
+from quorate.base.errors import QuorateError
 from quorate.client.policy.leases import Lease, Steps
-from quorate.core.errors import QuorateError
 
 
 class Lock:

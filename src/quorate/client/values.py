@@ -15,8 +15,8 @@ from datetime import UTC, datetime
 from functools import reduce
 from typing import Any, Final, Protocol
 
-from quorate.core.errors import CallerError, ConditionNotMet, PeerError, SiblingsError
-from quorate.core.limits import CONTENT_TYPE_BYTES_MAX
+from quorate.base.errors import CallerError, ConditionNotMet, PeerError, SiblingsError
+from quorate.base.limits import CONTENT_TYPE_BYTES_MAX
 
 BYTES_TYPE: Final = "application/octet-stream"
 TEXT_TYPE: Final = "text/plain; charset=utf-8"

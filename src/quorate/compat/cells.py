@@ -5,8 +5,8 @@ Such records keep their bytes until a client writes the key, because replicas co
 
 from __future__ import annotations
 
-from quorate.core.cells import COUNTER, EXPIRY, cells_of
-from quorate.core.record_types import Cells, Sibling
+from quorate.dynamo.versions.record_types import Cells, Sibling
+from quorate.node.crdt.elements import COUNTER, EXPIRY, cells_of
 
 
 def shared_lifetime(cells: Cells) -> tuple[int, bool]:

@@ -1,4 +1,4 @@
-"""The feature levels below `core.feature_level.FEATURE_LEVEL_MIN`. No node runs at them, but stored data names them.
+"""The feature levels below `base.feature_level.FEATURE_LEVEL_MIN`. No node runs at them, but stored data names them.
 
     1      the first two releases (data formats 1 and 2)
     2..8   the steps between those and Quorate 0.10
@@ -15,4 +15,4 @@ FIRST_LEVEL: Final = 1
 FORMAT_1_LEVEL: Final = 2
 """The level of a ring that was converted from data format 1, before it is migrated like any other."""
 UNTRACED_LEVEL: Final = 2
-"""The one level that had transactions which left no traces (`core.transaction_traces`)."""
+"""The one level that had transactions which left no traces (`node.transactions.traces`)."""

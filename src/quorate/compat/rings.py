@@ -12,8 +12,8 @@ A migrated ring differs from the original in three fields:
     migration      marks the cluster as migrated, and names the buckets whose transactions left no traces
 
 A plan under way continues. Level 1 chose the deciding regions of a `conflicts=none` bucket among those of both sides of
-a plan, and later levels look at each side alone (`core.ring.regions`). Members therefore fill their replicas again, and
-a plan whose reads would move to other regions is not migrated (`misread_buckets`).
+a plan, and later levels look at each side alone (`dynamo.ring.regions`). Members therefore fill their replicas again,
+and a plan whose reads would move to other regions is not migrated (`misread_buckets`).
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from quorate.base.errors import PeerError
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
+from quorate.base.keyspace import stored_bucket
 from quorate.compat.levels import FIRST_LEVEL, UNTRACED_LEVEL
-from quorate.core.buckets import DEFAULTS
-from quorate.core.errors import PeerError
-from quorate.core.feature_level import FEATURE_LEVEL_MIN
-from quorate.core.keyspace import stored_bucket
-from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.membership.ring_ledger import LedgerState
-from quorate.core.ring.metadata import ClusterMetadata, of_value, to_value
-from quorate.core.ring.regions import bits_of, deciding_bits, regions_keeping, regions_of, sizes_of
-from quorate.core.transaction_traces import ANY, TRACED_BUCKETS_MAX
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.metadata import ClusterMetadata, of_value, to_value
+from quorate.dynamo.ring.regions import bits_of, deciding_bits, regions_keeping, regions_of, sizes_of
+from quorate.node.membership.paxos.ledger import LedgerState
+from quorate.node.membership.paxos.protocol import RingValue
+from quorate.node.transactions.traces import ANY, TRACED_BUCKETS_MAX
 
 _decode: Final = msgspec.msgpack.Decoder(ClusterMetadata).decode
 

@@ -1,0 +1,1 @@
+"""Names that the examples of earlier releases import. New code imports them from the modules that define them."""

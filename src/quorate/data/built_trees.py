@@ -1,7 +1,7 @@
 """Large writes that replace a whole key: COPY, RENAME, and commands that store a result.
 
 The new tree is built in steps, between which other requests run. One small write then adopts it
-(`core.pages.adoption`). So readers see the old value or the new one, and a failure before that write changes nothing.
+(`node.pages.adoption`). So readers see the old value or the new one, and a failure before that write changes nothing.
 """
 
 from __future__ import annotations
@@ -11,22 +11,22 @@ from functools import partial
 from itertools import islice
 from typing import Final, TypeVar
 
-from quorate.core import steps
-from quorate.core.cells import assigned_again
-from quorate.core.errors import StorageError
-from quorate.core.limits import MIB
-from quorate.core.pages import layout, tree
-from quorate.core.pages.adoption import Adoption, Builder
-from quorate.core.pages.excerpts import refuse_oversized_pages
-from quorate.core.pages.long_edits import LongEdit
-from quorate.core.pages.members import PagedMembers
-from quorate.core.pages.page_set import Row
-from quorate.core.record_types import Cell, Cells, CellValue, VersionVector
-from quorate.core.store import Collection, Failure, GetResult
+from quorate.base import steps
+from quorate.base.errors import StorageError
+from quorate.base.limits import MIB
 from quorate.data import paged_reads, slices
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session
+from quorate.dynamo.versions.record_types import Cell, Cells, CellValue, VersionVector
+from quorate.node.crdt.elements import assigned_again
+from quorate.node.pages import layout, tree
+from quorate.node.pages.adoption import Adoption, Builder
+from quorate.node.pages.long_edits import LongEdit
+from quorate.node.pages.members import PagedMembers
+from quorate.node.pages.page_set import Row
+from quorate.node.pages.partial_records import refuse_oversized_pages
+from quorate.node.store import Collection, Failure, GetResult
 
 T = TypeVar("T")
 

@@ -8,18 +8,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from quorate.core.changes import IF_PRESENT, IF_UNCHANGED
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import is_same_key
-from quorate.core.limits import ISOLATED_KEYS_MAX
-from quorate.core.operations import FOREIGN_CONTEXT
-from quorate.core.record import EMPTY_CONTEXT, Context
-from quorate.core.store import GetResult, PutRequest
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import is_same_key
+from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Session
 from quorate.data.slices import stepped
 from quorate.data.transactions.runner import INTERLEAVED, atomically
 from quorate.data.typed_values import as_typed_put, is_typed
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
+from quorate.node.crdt.changes import IF_PRESENT, IF_UNCHANGED
+from quorate.node.retries.operations import FOREIGN_CONTEXT
+from quorate.node.store import GetResult, PutRequest
 
 
 class Condition(NamedTuple):

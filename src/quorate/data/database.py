@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from quorate.core import limits
-from quorate.core.admission.client_memory import ClientMemory
-from quorate.core.errors import CallerError
-from quorate.core.ports import Clock, Scheduler
-from quorate.core.sorted_sets import RecentSortedSets
-from quorate.core.store import KeyStore
+from quorate.base import limits
+from quorate.base.admission.client_memory import ClientMemory
+from quorate.base.errors import CallerError
+from quorate.base.ports import Clock, Scheduler
 from quorate.data.keys import Key
 from quorate.data.long_steps import LongSteps
 from quorate.data.transactions.locks import KeyLocks
 from quorate.data.waiting import Lines
+from quorate.node.crdt.sorted_sets import RecentSortedSets
+from quorate.node.store import KeyStore
 
 
 class Database:

@@ -8,8 +8,17 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from quorate.core.cells import COUNTER, HYPERLOGLOG, LIST, SORTED_SET, STREAM, score_of, value_of, values
-from quorate.core.changes import (
+from quorate.base.errors import CallerError
+from quorate.data import paged_reads
+from quorate.data.keys import Key
+from quorate.data.lifetimes import string_put
+from quorate.data.session import Failed, Operation, Session
+from quorate.data.transactions.runner import atomically, atomically_if_possible
+from quorate.data.types import cells, generic
+from quorate.data.types.streams.stored import ID_MAX, Stream, id_text, parse_id
+from quorate.dynamo.versions.record import Context
+from quorate.dynamo.versions.record_types import CellValue, VersionVector
+from quorate.node.crdt.changes import (
     ASSIGN,
     IF_ABSENT,
     IF_KEY_PRESENT,
@@ -22,19 +31,10 @@ from quorate.core.changes import (
     only_if_unchanged,
     string_with_type,
 )
-from quorate.core.errors import CallerError
-from quorate.core.hyperloglog import estimate, registers_of
-from quorate.core.pages.members import Members
-from quorate.core.record import Context
-from quorate.core.record_types import CellValue, VersionVector
-from quorate.core.store import GetResult, PutRequest
-from quorate.data import paged_reads
-from quorate.data.keys import Key
-from quorate.data.lifetimes import string_put
-from quorate.data.session import Failed, Operation, Session
-from quorate.data.transactions.runner import atomically, atomically_if_possible
-from quorate.data.types import cells, generic
-from quorate.data.types.streams.stored import ID_MAX, Stream, id_text, parse_id
+from quorate.node.crdt.elements import COUNTER, HYPERLOGLOG, LIST, SORTED_SET, STREAM, score_of, value_of, values
+from quorate.node.crdt.hyperloglog import estimate, registers_of
+from quorate.node.pages.members import Members
+from quorate.node.store import GetResult, PutRequest
 
 
 class Row(NamedTuple):

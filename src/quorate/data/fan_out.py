@@ -6,9 +6,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from quorate.core import steps
-from quorate.core.errors import CallerError
-from quorate.core.limits import FAN_OUT_READ_BYTES_MAX, FAN_OUT_REQUESTS_MAX
+from quorate.base import steps
+from quorate.base.errors import CallerError
+from quorate.base.limits import FAN_OUT_READ_BYTES_MAX, FAN_OUT_REQUESTS_MAX
 from quorate.data.session import Failed, Operation, Session
 
 Item = TypeVar("Item")

@@ -1,4 +1,5 @@
-"""Reads a change feed (`core.indexes.feeds`): the keys that have changed since a cursor, with their present states."""
+"""Reads a change feed (`node.indexes.feed_protocol`): the keys that have changed since a cursor, with their present
+states."""
 
 from __future__ import annotations
 
@@ -7,18 +8,18 @@ from typing import Final, Literal, NamedTuple
 
 from msgspec.structs import replace
 
-from quorate.core import steps
-from quorate.core.errors import CallerError
-from quorate.core.indexes import feeds
-from quorate.core.indexes.declarations import feed_in
-from quorate.core.indexes.feeds import NO_FEED, NOW, START_AGAIN, Cursor, FeedList, FeedRequest
-from quorate.core.keyspace import check_bucket_name
-from quorate.core.limits import LIST_PAGE_KEYS_MAX, LISTED_READS_MAX, RANGE_BYTES_MAX
-from quorate.core.store import Failure, GetResult, Store
+from quorate.base import steps
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import check_bucket_name
+from quorate.base.limits import LIST_PAGE_KEYS_MAX, LISTED_READS_MAX, RANGE_BYTES_MAX
 from quorate.data import paged_reads
 from quorate.data.fan_out import for_each
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
+from quorate.node.indexes import feed_protocol
+from quorate.node.indexes.declarations import feed_in
+from quorate.node.indexes.feed_protocol import NO_FEED, NOW, START_AGAIN, Cursor, FeedList, FeedRequest
+from quorate.node.store import Failure, GetResult, Store
 
 REPLACED: Final = f"the bucket was deleted or replaced, or the cursor is from another feed. {START_AGAIN}"
 _FIRST_READS: Final = 8
@@ -55,7 +56,7 @@ async def changes(
     check_bucket_name(bucket)
     require(session.account, Need.READ, bucket)
     identity, now_ms = _identity(node, bucket), session.now_ms()
-    start = Cursor(*identity, now_ms, {}) if cursor in ("", NOW) else feeds.decode_cursor(cursor)
+    start = Cursor(*identity, now_ms, {}) if cursor in ("", NOW) else feed_protocol.decode_cursor(cursor)
     if (start.feed, start.bucket_generation) != identity:
         raise CallerError(REPLACED)
     members = {member.number for member in node.ring().members}
@@ -67,8 +68,8 @@ async def changes(
     found = await _read(session, bucket, _keys_in(lists, limit), values)
     if identity != _identity(node, bucket):
         raise CallerError(REPLACED)
-    end, more = feeds.advanced(start, lists, {change.key for change in found}, now_ms)
-    return ChangesPage(found, feeds.encode_cursor(end), more)
+    end, more = feed_protocol.advanced(start, lists, {change.key for change in found}, now_ms)
+    return ChangesPage(found, feed_protocol.encode_cursor(end), more)
 
 
 def _identity(node: Store, bucket: bytes) -> tuple[int, int]:

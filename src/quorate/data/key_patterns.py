@@ -2,20 +2,20 @@
 
 In database 0, a pattern with a colon before its first wildcard is about one bucket: `carts:*`. Other patterns are about
 the default bucket and all buckets whose names can match, since `c*` matches `cats` as well as `carts:alice`. Every
-other database is one bucket (`core.databases`).
+other database is one bucket (`base.databases`).
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from quorate.core import databases
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import ALL_BUCKETS, DEFAULT_BUCKET, canonical_name, split_name
-from quorate.core.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX
-from quorate.core.store import KeysPage, KeysRequest
-from quorate.core.users import Account, covers
+from quorate.base import databases
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import ALL_BUCKETS, DEFAULT_BUCKET, canonical_name, split_name
+from quorate.base.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX
 from quorate.data.glob import compile_glob, literal_prefix, matches
+from quorate.node.store import KeysPage, KeysRequest
+from quorate.node.users.users import Account, covers
 
 _PATTERN_BYTES_MAX: Final = BUCKET_NAME_BYTES_MAX + 1 + KEY_BYTES_MAX
 _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"

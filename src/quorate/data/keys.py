@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from quorate.core.buckets import is_read_only, needs_serialised
-from quorate.core.changes import ALWAYS, IF_UNCHANGED
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import is_same_bucket_generation
-from quorate.core.limits import CELL_NAME_BYTES_MAX
-from quorate.core.record import Context
-from quorate.core.store import KeyStore
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import is_same_bucket_generation
+from quorate.base.limits import CELL_NAME_BYTES_MAX
 from quorate.data.failures import CHANGING_KIND, NOT_SERVING, Failed
+from quorate.dynamo.ring.buckets import is_read_only, needs_serialised
+from quorate.dynamo.versions.record import Context
+from quorate.node.crdt.changes import ALWAYS, IF_UNCHANGED
+from quorate.node.store import KeyStore
 
 Key = tuple[bytes, bytes]
-"""(bucket, key), as `core.keyspace.split_name` gives them."""
+"""(bucket, key), as `base.keyspace.split_name` gives them."""
 STREAMS_NEED = ("streams need", "their entries need one order on all nodes")
 
 
@@ -42,7 +42,7 @@ def require_streams(store: KeyStore, keys: Iterable[Key]) -> None:
 
 
 def condition_of_context(store: KeyStore, bucket: bytes, context: Context | None) -> int:
-    """The condition (`core.changes`) that a put's context implies.
+    """The condition (`node.crdt.changes`) that a put's context implies.
 
     A `conflicts=none` bucket has no siblings to keep a value that the writer has not seen, so the put must fail.
     """

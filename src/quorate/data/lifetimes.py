@@ -9,11 +9,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.core.buckets import TTL_S_MAX
-from quorate.core.causality.dotted_version_vectors import own_expiry_ms
-from quorate.core.record import Context, Sibling
-from quorate.core.store import PutRequest
 from quorate.data.keys import Key
+from quorate.dynamo.ring.buckets import TTL_S_MAX
+from quorate.dynamo.versions.dotted_version_vectors import own_expiry_ms
+from quorate.dynamo.versions.record import Context, Sibling
+from quorate.node.store import PutRequest
 
 NEVER: Final = 0
 BUCKET: Final = -1

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.core.steps import Divided
+from quorate.base.steps import Divided
 
 _CHARACTERS_PER_STEP: Final = 1 << 14
 _SHORT_BYTES: Final = 1 << 18

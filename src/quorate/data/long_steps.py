@@ -9,9 +9,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from quorate.core import steps
-from quorate.core.limits import ISOLATED_TURN_MS
-from quorate.core.ports import Clock, Scheduler
+from quorate.base import steps
+from quorate.base.limits import ISOLATED_TURN_MS
+from quorate.base.ports import Clock, Scheduler
 
 T = TypeVar("T")
 

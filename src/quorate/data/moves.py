@@ -2,10 +2,10 @@
 
 In `conflicts=none` buckets a move is a transaction. Elsewhere it writes the target first, and then removes from the
 source only the versions that it has read. So a failure or a race can leave a duplicate, but loses nothing. Claims on
-both keys (`node.serving.claims`) keep two moves from both being acknowledged with the same value.
+both keys (`node.leases.move_locks`) keep two moves from both being acknowledged with the same value.
 
 Regions receive the two writes in any order. So other regions store the target before the move removes anything
-(`node.serving.moved_copies`), and a move is refused while one of them is out of reach.
+(`node.regions.moved_copies`), and a move is refused while one of them is out of reach.
 """
 
 from __future__ import annotations
@@ -18,23 +18,17 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from quorate.core import seen, steps
-from quorate.core.cells import COUNTER, assigned_again
-from quorate.core.changes import (
-    CLAIM_SOURCE,
-    CLAIM_TARGET,
-    RELEASE,
-    REMOVE_SEEN,
-    WITHDRAW,
-    Change,
-)
-from quorate.core.limits import REQUEST_TIMEOUT_MAX_MS
-from quorate.core.pages.adoption import HAS_CHANGED, Adoption
-from quorate.core.record_types import Cells
-from quorate.core.store import Failure, GetResult, PutRequest, PutResult
+from quorate.base import steps
+from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.data.keys import Key, require_lasting_kind, require_writable
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically_if_possible
+from quorate.dynamo.versions.record_types import Cells
+from quorate.node.crdt import seen
+from quorate.node.crdt.changes import CLAIM_SOURCE, CLAIM_TARGET, RELEASE, REMOVE_SEEN, WITHDRAW, Change
+from quorate.node.crdt.elements import COUNTER, assigned_again
+from quorate.node.pages.adoption import HAS_CHANGED, Adoption
+from quorate.node.store import Failure, GetResult, PutRequest, PutResult
 
 T = TypeVar("T")
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from enum import Enum, auto
 
-from quorate.core.errors import Forbidden
-from quorate.core.users import Account
+from quorate.base.errors import Forbidden
+from quorate.node.users.users import Account
 
 _BUCKET_BYTES_SHOWN = 128
 

@@ -17,16 +17,22 @@ from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from msgspec.structs import replace
 
-from quorate.core import steps
-from quorate.core.buckets import majority
-from quorate.core.causality.version_vectors import descends
-from quorate.core.changes import NO_MARKS, REMOVE, writes_stream
-from quorate.core.errors import CallerError, WrongType
-from quorate.core.keyspace import ALL_BUCKETS
-from quorate.core.limits import REQUEST_TIMEOUT_MAX_MS
-from quorate.core.pages.selections import BEING_SELECTED
-from quorate.core.record import VersionVector
-from quorate.core.store import (
+from quorate.base import steps
+from quorate.base.errors import CallerError, WrongType
+from quorate.base.keyspace import ALL_BUCKETS
+from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
+from quorate.data.database import Database
+from quorate.data.failures import HAS_REGISTERS
+from quorate.data.failures import Failed as Failed  # noqa: PLC0414
+from quorate.data.keys import Key, require_streams
+from quorate.data.rights import Need, require
+from quorate.data.transactions.workspace import Workspace
+from quorate.dynamo.ring.buckets import majority
+from quorate.dynamo.versions.record import VersionVector
+from quorate.dynamo.versions.version_vectors import descends
+from quorate.node.crdt.changes import NO_MARKS, REMOVE, writes_stream
+from quorate.node.pages.selections import BEING_SELECTED
+from quorate.node.store import (
     Failure,
     GetRequest,
     GetResult,
@@ -39,13 +45,7 @@ from quorate.core.store import (
     PutRequest,
     PutResult,
 )
-from quorate.core.users import EVERYTHING, Account
-from quorate.data.database import Database
-from quorate.data.failures import HAS_REGISTERS
-from quorate.data.failures import Failed as Failed  # noqa: PLC0414
-from quorate.data.keys import Key, require_streams
-from quorate.data.rights import Need, require
-from quorate.data.transactions.workspace import Workspace
+from quorate.node.users.users import EVERYTHING, Account
 
 T = TypeVar("T")
 R = TypeVar("R", PutRequest, LifetimeRequest)

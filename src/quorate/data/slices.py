@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-from quorate.core.steps import Divided
+from quorate.base.steps import Divided
 from quorate.data.session import Session
 
 T = TypeVar("T")

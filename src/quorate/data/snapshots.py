@@ -1,23 +1,24 @@
-"""Reads the values in a snapshot (`core.snapshots`), in the forms that `KV.GET` and `KV.GETPART` give them."""
+"""Reads the values in a snapshot (`node.transactions.snapshots`), in the forms that `KV.GET` and `KV.GETPART` give
+them."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import TypeVar, cast
 
-from quorate.core import steps
-from quorate.core.errors import CallerError
-from quorate.core.limits import RANGE_BYTES_MAX
-from quorate.core.pages.members import TOO_LARGE_FOR_ONE_VALUE, Members
-from quorate.core.pages.missing import PagesMissing
-from quorate.core.pages.page_set import PageSet
-from quorate.core.record import Cells, Sibling
-from quorate.core.snapshots import Entry, Place, Snapshot
-from quorate.core.store import Failure, GetRequest, GetResult, KeyStore
+from quorate.base import steps
+from quorate.base.errors import CallerError
+from quorate.base.limits import RANGE_BYTES_MAX
 from quorate.data import paged_reads, typed_parts
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
 from quorate.data.typed_values import siblings_of
+from quorate.dynamo.versions.record import Cells, Sibling
+from quorate.node.pages.members import TOO_LARGE_FOR_ONE_VALUE, Members
+from quorate.node.pages.missing import PagesMissing
+from quorate.node.pages.page_set import PageSet
+from quorate.node.store import Failure, GetRequest, GetResult, KeyStore
+from quorate.node.transactions.snapshots import Entry, Place, Snapshot
 
 T = TypeVar("T")
 

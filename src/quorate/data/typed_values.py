@@ -16,8 +16,18 @@ from math import isfinite, isnan
 from operator import attrgetter
 from typing import Any, Final
 
-from quorate.core.buckets import needs_serialised
-from quorate.core.cells import (
+from quorate.base.errors import CallerError
+from quorate.base.limits import CELL_NAME_BYTES_MAX, CELLS_MAX, KIB
+from quorate.base.steps import Divided, finished
+from quorate.data import long_json
+from quorate.data.keys import STREAMS_NEED, check_cell_name
+from quorate.data.lifetimes import expiry_after
+from quorate.data.types.streams import documents as streams
+from quorate.dynamo.ring.buckets import needs_serialised
+from quorate.dynamo.versions.record import Sibling
+from quorate.dynamo.versions.record_types import Cells, CellValue
+from quorate.node.crdt.changes import ASSIGN, CLEAR, IF_UNCHANGED, Change
+from quorate.node.crdt.elements import (
     EXPIRY,
     HASH,
     HYPERLOGLOG,
@@ -30,18 +40,8 @@ from quorate.core.cells import (
     value_of,
     values,
 )
-from quorate.core.changes import ASSIGN, CLEAR, IF_UNCHANGED, Change
-from quorate.core.errors import CallerError
-from quorate.core.hyperloglog import REGISTER_MAX, REGISTERS, estimate
-from quorate.core.limits import CELL_NAME_BYTES_MAX, CELLS_MAX, KIB
-from quorate.core.record import Sibling
-from quorate.core.record_types import Cells, CellValue
-from quorate.core.steps import Divided, finished
-from quorate.core.store import Collection, GetResult, PutRequest
-from quorate.data import long_json
-from quorate.data.keys import STREAMS_NEED, check_cell_name
-from quorate.data.lifetimes import expiry_after
-from quorate.data.types.streams import documents as streams
+from quorate.node.crdt.hyperloglog import REGISTER_MAX, REGISTERS, estimate
+from quorate.node.store import Collection, GetResult, PutRequest
 
 MEDIA_TYPES: Final = {
     HASH: "application/vnd.quorate.hash+json",

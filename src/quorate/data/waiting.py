@@ -1,7 +1,7 @@
 """The clients of this node that wait for a key to change, in the order of their arrival.
 
 Clients that wait for the same thing form a line. Only the first tries to take something: if it finds nothing, so would
-the others. A line has one watch (`node.registers.watches`), so an idle line costs one read a second, whatever its
+the others. A line has one watch (`node.consensus.watches`), so an idle line costs one read a second, whatever its
 length.
 """
 
@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 from typing import Final, Protocol
 
-from quorate.core.limits import WATCH_RENEWAL_MS
-from quorate.core.ports import Scheduler
-from quorate.core.record_types import Context
-from quorate.core.store import KeyStore
-from quorate.core.transactions import Watch
+from quorate.base.limits import WATCH_RENEWAL_MS
+from quorate.base.ports import Scheduler
 from quorate.data.keys import Key
+from quorate.dynamo.versions.record_types import Context
+from quorate.node.store import KeyStore
+from quorate.node.transactions.protocol import Watch
 
 POLL_MS: Final = 100
 _UNDECIDED_MS: Final = 20

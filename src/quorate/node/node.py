@@ -15,19 +15,64 @@ from typing import Any
 from msgspec.structs import replace
 
 from quorate import __version__
-from quorate.core import messages
-from quorate.core.buckets import BucketProperties
-from quorate.core.errors import CallerError, PeerError, StorageError
-from quorate.core.keyspace import bucket_name, check_bucket_name, check_key, storage_key
-from quorate.core.measures import Measures
-from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.messages import Contested, PartialWrite
-from quorate.core.pages.missing import PagesMissing
-from quorate.core.pages.page_set import PageSet
-from quorate.core.record_types import Record
-from quorate.core.ring.ring import Member
-from quorate.core.ring.transition import StagedRing
-from quorate.core.store import (
+from quorate.base.errors import CallerError, PeerError, StorageError
+from quorate.base.keyspace import bucket_name, check_bucket_name, check_key, storage_key
+from quorate.base.measures import Measures
+from quorate.base.node_ports import Ports
+from quorate.base.read_only import Cause, Fence
+from quorate.dynamo.gossip.health import Health
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.hints.handoff import Handoff
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.get_operation import GetReply
+from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.quorum.replica import Replica
+from quorate.dynamo.repair.anti_entropy import AntiEntropy
+from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.exchange_responder import ExchangeResponder
+from quorate.dynamo.repair.trees import Trees
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.transition import StagedRing
+from quorate.dynamo.versions.record_types import Record
+from quorate.dynamo.versions.storage import Storage
+from quorate.net.dispatch import Handler
+from quorate.net.waits import run
+from quorate.node import messages
+from quorate.node.buckets.dropped_buckets import DroppedBuckets
+from quorate.node.buckets.vacant_buckets import VacantBuckets
+from quorate.node.consensus.acceptor import Acceptor
+from quorate.node.consensus.settling import Settling
+from quorate.node.consensus.votes import RegisterVotes
+from quorate.node.crdt import open_puts
+from quorate.node.crdt.early_results import Forwarder
+from quorate.node.expiry.forward import serve_forwarded
+from quorate.node.indexes.service import IndexService
+from quorate.node.listing.live_listing import list_page
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.paxos.confirmation import confirm_ring
+from quorate.node.membership.paxos.protocol import RingValue
+from quorate.node.membership.service import RingService
+from quorate.node.messages import Contested, PartialWrite
+from quorate.node.pages.missing import PagesMissing
+from quorate.node.pages.page_set import PageSet
+from quorate.node.pages.replica.collector import PageCollector
+from quorate.node.pages.replica.transfer import PageTransfer
+from quorate.node.peers.introductions import Introductions
+from quorate.node.peers.known_incarnations import Incarnations
+from quorate.node.peers.newcomers import Newcomers
+from quorate.node.peers.publishing import Publishing
+from quorate.node.peers.stopping import OrderlyStop
+from quorate.node.regions.moved_copies import MovedCopy, begin_move
+from quorate.node.reports.bucket_census import BucketCensus
+from quorate.node.reports.inspection import Inspection
+from quorate.node.reports.key_count import KeyCount
+from quorate.node.reports.readiness import Readiness
+from quorate.node.reports.repair_on_demand import Repair
+from quorate.node.reports.staleness.service import Staleness
+from quorate.node.restore.block_writes import BlockWrites
+from quorate.node.restore.restoring import Restoring
+from quorate.node.store import (
     NO_REMEDY,
     Admin,
     Failure,
@@ -40,59 +85,14 @@ from quorate.core.store import (
     PutRequest,
     Remedy,
 )
-from quorate.node.fence import Cause, Fence
-from quorate.node.healing.anti_entropy import AntiEntropy
-from quorate.node.healing.block_writes import BlockWrites
-from quorate.node.healing.dropped_buckets import DroppedBuckets
-from quorate.node.healing.exchange_responder import ExchangeResponder
-from quorate.node.healing.filling import Filling
-from quorate.node.healing.handoff import Handoff
-from quorate.node.healing.held_keys import HeldKeys
-from quorate.node.healing.missed_collections import MissedCollections
-from quorate.node.healing.page_collector import PageCollector
-from quorate.node.healing.repair import Repair
-from quorate.node.healing.restoring import Restoring
-from quorate.node.healing.sweep import Sweep
-from quorate.node.healing.tombstone_collector import TombstoneCollector
-from quorate.node.indexes.service import IndexService
-from quorate.node.load import Load
-from quorate.node.peers.dispatch import Handler
-from quorate.node.peers.health import Health
-from quorate.node.peers.introductions import Introductions
-from quorate.node.peers.known_incarnations import Incarnations
-from quorate.node.peers.newcomers import Newcomers
-from quorate.node.peers.page_transfer import PageTransfer
-from quorate.node.peers.peers import Peers
-from quorate.node.peers.publishing import Publishing
-from quorate.node.peers.steps import run
-from quorate.node.peers.stopping import OrderlyStop
-from quorate.node.ports import Ports
-from quorate.node.registers.acceptor import Acceptor
-from quorate.node.registers.settling import Settling
-from quorate.node.registers.votes import RegisterVotes
-from quorate.node.reports.bucket_census import BucketCensus
-from quorate.node.reports.inspection import Inspection
-from quorate.node.reports.key_count import KeyCount
-from quorate.node.reports.readiness import Readiness
-from quorate.node.reports.staleness import Staleness
-from quorate.node.ring.confirmation import confirm_ring
-from quorate.node.ring.keeper import RingKeeper
-from quorate.node.ring.service import RingService
-from quorate.node.ring.vacant_buckets import VacantBuckets
-from quorate.node.serving import open_puts
-from quorate.node.serving.coordinator import Coordinator
-from quorate.node.serving.early_results import Forwarder
-from quorate.node.serving.get_operation import GetReply
-from quorate.node.serving.lifetime_forward import serve_forwarded
-from quorate.node.serving.live_listing import list_page
-from quorate.node.serving.moved_copies import MovedCopy, begin_move
-from quorate.node.serving.replica import Replica
-from quorate.node.storage.storage import Storage
-from quorate.node.storage.trees import Trees
+from quorate.node.tombstones.collector import TombstoneCollector
+from quorate.node.tombstones.held_keys import HeldKeys
+from quorate.node.tombstones.missed_collections import MissedCollections
+from quorate.node.tombstones.sweep import Sweep
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.committer import Committer
 from quorate.node.transactions.recovery import Recovery
-from quorate.node.transactions.snapshots import SnapshotService
+from quorate.node.transactions.snapshot_service import SnapshotService
 
 log = logging.getLogger(__name__)
 
@@ -102,7 +102,7 @@ FORWARDS_SEEN_MAX = 65_536
 
 
 class Node:
-    """A member of the cluster. Implements `core.store.Store` and `core.ports.PeerHandler`."""
+    """A member of the cluster. Implements `node.store.Store` and `base.ports.PeerHandler`."""
 
     def __init__(
         self,

@@ -20,9 +20,8 @@ from typing import Any, Literal
 
 import msgspec
 
-from quorate.core.buckets import Conflicts
-from quorate.core.errors import StartupError
-from quorate.core.limits import (
+from quorate.base.errors import StartupError
+from quorate.base.limits import (
     CLOCK_SKEW_MAX_MS,
     KIB,
     MEMBER_WEIGHT_MAX,
@@ -36,7 +35,8 @@ from quorate.core.limits import (
     VALUE_BYTES_MAX_DEFAULT,
     WORKERS_MAX,
 )
-from quorate.core.saved_text import saved_text
+from quorate.base.saved_text import saved_text
+from quorate.dynamo.ring.buckets import Conflicts
 from quorate.server.directory.json_files import reason
 from quorate.server.settings.addresses import is_loopback, is_wildcard, parse_address
 from quorate.server.settings.cache_memory import CACHE_BYTES_MIN

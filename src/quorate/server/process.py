@@ -41,23 +41,23 @@ from quorate.adapters.transport.tcp import TcpTransport
 from quorate.api.http.server import HttpServer
 from quorate.api.resp import first_release
 from quorate.api.resp.server import RespServer
-from quorate.compat.startup.upgrading import upgrade_directory
-from quorate.core.errors import DamagedBlock, DamagedStore, QuorateError, StartupError, StorageError
-from quorate.core.limits import (
+from quorate.base.errors import DamagedBlock, DamagedStore, QuorateError, StartupError, StorageError
+from quorate.base.limits import (
     CLIENT_CONNECTIONS_MAX,
     CLOCK_CHECK_INTERVAL_MS,
     HTTP_CONNECTIONS_MAX,
     PEER_CONNECTIONS_MAX,
 )
-from quorate.core.ports import Clock, Engine
-from quorate.core.ring.losses import listed
-from quorate.core.ring.metadata import of_value, read_ring
-from quorate.core.ring.ring import Member
-from quorate.core.wire.handshake import Identity as PeerIdentity
+from quorate.base.node_ports import Ports
+from quorate.base.options import NodeOptions
+from quorate.base.ports import Clock, Engine
+from quorate.compat.startup.upgrading import upgrade_directory
 from quorate.dashboard.assets import load_assets
+from quorate.dynamo.ring.metadata import of_value, read_ring
+from quorate.dynamo.ring.ring import Member
+from quorate.net.handshake import Identity as PeerIdentity
+from quorate.node.membership.plans.losses import listed
 from quorate.node.node import Node
-from quorate.node.options import NodeOptions
-from quorate.node.ports import Ports
 from quorate.server.backups.service import BackupService
 from quorate.server.cluster.cluster_secrets import SecretsInUse, credentials_of
 from quorate.server.cluster.identity import Standing, establish, identify, refuse_retired

@@ -21,7 +21,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from quorate.core.errors import QuorateError
+from quorate.base.errors import QuorateError
 from quorate_testing.bench.recorded import Recorded
 
 IN_FLIGHT_MAX: Final = 16_384

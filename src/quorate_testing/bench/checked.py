@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.core.errors import QuorateError
+from quorate.base.errors import QuorateError
 from quorate_testing.bench.load import Bench, Load, Target
 
 NUMBER_BYTES: Final = 8

@@ -17,7 +17,7 @@ from typing import Any, Final, Literal, Protocol
 import msgspec
 
 from quorate._process import settle_allocator, settle_garbage_collector
-from quorate.core.errors import Forbidden, QuorateError
+from quorate.base.errors import Forbidden, QuorateError
 from quorate_testing.bench.arrivals import Operation, closed_loop, open_loop
 from quorate_testing.bench.distributions import DISTRIBUTIONS
 from quorate_testing.bench.recorded import Recorded

@@ -10,7 +10,7 @@ import math
 from pathlib import Path
 from typing import Any, Final
 
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from quorate_testing.bench.recorded import percentiles_ms
 from quorate_testing.bench.results import Phase, Results
 

@@ -19,9 +19,9 @@ from typing import Any, Final, NamedTuple
 import uvloop
 
 from quorate._platform import start_method
+from quorate.base.errors import QuorateError
 from quorate.client.asynchronous import connect
-from quorate.core.buckets import BucketProperties
-from quorate.core.errors import QuorateError
+from quorate.dynamo.ring.buckets import BucketProperties
 from quorate_testing.bench.checked import CheckedBench, Verdict
 from quorate_testing.bench.load import Bench, Load
 from quorate_testing.bench.recorded import Recorded

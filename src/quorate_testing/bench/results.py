@@ -18,7 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate._platform import memory_bytes, processor_name, usable_cores
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from quorate_testing.bench import histograms
 from quorate_testing.bench.recorded import Recorded
 

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from quorate.core.errors import QuorateError
+from quorate.base.errors import QuorateError
 from quorate_testing.bench.arrivals import Operation
 from quorate_testing.bench.distributions import latest, zipfian
 from quorate_testing.bench.load import Bench, Load, MissingValue, Target

@@ -11,10 +11,10 @@ import click
 import msgspec
 from click.core import ParameterSource
 
+from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS, REQUEST_TIMEOUT_MAX_MS, VALUE_BYTES_MAX_DEFAULT
 from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.connections.tls import tls_context
 from quorate.cli.exit_codes import ERROR, OK
-from quorate.core.limits import REQUEST_TIMEOUT_DEFAULT_MS, REQUEST_TIMEOUT_MAX_MS, VALUE_BYTES_MAX_DEFAULT
 from quorate_testing.bench import ycsb
 from quorate_testing.bench.checked import Verdict
 from quorate_testing.bench.distributions import DISTRIBUTIONS

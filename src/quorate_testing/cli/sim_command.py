@@ -14,9 +14,9 @@ import click
 import msgspec
 
 from quorate._compiled import run_upon_sources
+from quorate.base.errors import CallerError
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.cli.output.tables import show_table, table_of
-from quorate.core.errors import CallerError
-from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate_testing.cli.sim_batch import simulate
 from quorate_testing.cli.sim_story import shrink_and_tell, tell
 from quorate_testing.sim.cell_client import CLIENTS_MAX

@@ -9,8 +9,8 @@ import click
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
+from quorate.base.errors import CallerError
 from quorate.cli.exit_codes import ERROR, OK
-from quorate.core.errors import CallerError
 from quorate_testing.sim.batch import limit_s, run_task, run_tasks
 from quorate_testing.sim.options import Outcome, SimOptions
 from quorate_testing.sim.replay import replay_command

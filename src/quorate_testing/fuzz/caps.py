@@ -6,8 +6,8 @@ from collections.abc import Callable
 from time import thread_time
 
 from quorate._platform import peak_memory_bytes
-from quorate.core.limits import MIB
-from quorate.core.ports import Cancellable, Scheduler
+from quorate.base.limits import MIB
+from quorate.base.ports import Cancellable, Scheduler
 from quorate_testing.fuzz.faults import Faults
 
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from quorate.api.dynamodb import service
 from quorate.api.dynamodb.call import Call
-from quorate.core import steps
+from quorate.base import steps
 from quorate.data.database import Database
 from quorate.data.long_steps import LongSteps
 from quorate.data.session import Session

@@ -17,11 +17,11 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
-from quorate.core.errors import PeerError
-from quorate.core.messages import Message
-from quorate.core.store import GetRequest, PutRequest
-from quorate.core.wire.codec import decode_messages
-from quorate.node.peers.gather import ANSWERS
+from quorate.base.errors import PeerError
+from quorate.dynamo.gossip.gather import ANSWERS
+from quorate.net.codec import decode_messages
+from quorate.node.messages import Message
+from quorate.node.store import GetRequest, PutRequest
 from quorate_testing.fuzz.faults import Faults
 from quorate_testing.fuzz.peer_values import BELIEVED, PeerValues
 from quorate_testing.fuzz.typed_values import TypedValues

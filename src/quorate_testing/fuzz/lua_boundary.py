@@ -10,9 +10,9 @@ from typing import Final
 from quorate.api.resp import replies
 from quorate.api.resp.scripting.sandbox import LuaSandbox, Outcome
 from quorate.api.resp.scripting.scripts import Invocation
-from quorate.core import limits, steps
-from quorate.core.errors import CallerError
-from quorate.core.limits import KIB
+from quorate.base import limits, steps
+from quorate.base.errors import CallerError
+from quorate.base.limits import KIB
 from quorate_testing.fuzz.caps import Caps
 from quorate_testing.fuzz.faults import Faults
 from quorate_testing.sim.loop import Process, VirtualLoop

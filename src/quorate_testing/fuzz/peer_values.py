@@ -9,12 +9,12 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.core.causality.actor import make_actor
-from quorate.core.envelope import digest_of
-from quorate.core.errors import PeerError
-from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.ports import Space
-from quorate.core.ring.metadata import of_value, to_value
+from quorate.base.errors import PeerError
+from quorate.base.ports import Space
+from quorate.dynamo.ring.metadata import of_value, to_value
+from quorate.dynamo.versions.actor import make_actor
+from quorate.node.membership.paxos.protocol import RingValue
+from quorate.storage.envelope import digest_of
 from quorate_testing.fuzz.typed_values import NOTHING
 from quorate_testing.fuzz.world import World
 from quorate_testing.sim.random_streams import SeededRng

@@ -8,18 +8,18 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from quorate.core.activity import NodeHistory
-from quorate.core.buckets import BucketTable, copies_for
-from quorate.core.command_log import CommandLog
-from quorate.core.feature_level import FEATURE_LEVEL_MAX
-from quorate.core.ring.create import create_ring
-from quorate.core.ring.metadata import ClusterMetadata, to_value
-from quorate.core.ring.transition import staged
-from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.base.node_ports import Ports
+from quorate.base.options import NodeOptions
+from quorate.dynamo.ring.buckets import BucketTable, copies_for
+from quorate.dynamo.ring.create import create_ring
+from quorate.dynamo.ring.metadata import ClusterMetadata, to_value
+from quorate.dynamo.ring.transition import staged
 from quorate.node.node import Node
-from quorate.node.options import NodeOptions
-from quorate.node.ports import Ports
-from quorate.node.reports.activity import ActivityReports
+from quorate.node.reports.activity import NodeHistory
+from quorate.node.reports.activity_survey import ActivityReports
+from quorate.node.reports.command_log import CommandLog
+from quorate.node.store import Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate_testing.fuzz.faults import Faults
 from quorate_testing.sim.clocks import MachineClock
 from quorate_testing.sim.disk import Disk

@@ -7,7 +7,7 @@ that did the write may be the victim.
 
 from __future__ import annotations
 
-from quorate.core.store import Failure
+from quorate.node.store import Failure
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.history import Violation
 

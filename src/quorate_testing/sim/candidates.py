@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 
-from quorate.core.messages import Candidacy
-from quorate.core.record import VersionVector
-from quorate.core.ring.regions import members_by_region
-from quorate.core.store import MembershipChange
+from quorate.dynamo.ring.regions import members_by_region
+from quorate.dynamo.versions.record import VersionVector
+from quorate.node.messages import Candidacy
 from quorate.node.node import Node
+from quorate.node.store import MembershipChange
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.layout import REGIONS, Layout, make_member
 from quorate_testing.sim.random_streams import SeededRng

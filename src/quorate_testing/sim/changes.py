@@ -11,7 +11,7 @@ machine starts when a decided ring contains it, in time or late.
 What he may do is bounded by what the store promises. A member leaves only while every acknowledged write would survive
 without its disk, and from then on no fault may rely on that: it may be out of reach for as long as the plan takes, and
 nobody waits for it. Not promised, and not judged: writes and reads with less than the bucket's w and r, of which a
-plan's stages know nothing (`core.ring.advance`).
+plan's stages know nothing (`node.membership.plans.advance`).
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from quorate.core.hints import split_hint_key
-from quorate.core.messages import Message
-from quorate.core.ports import Space
-from quorate.core.ring.metadata import voters
-from quorate.core.ring.ring import Member
-from quorate.core.ring.transition import StagedRing, Transition
-from quorate.core.store import Admin, Failure, MembershipChange, Remedy
+from quorate.base.ports import Space
+from quorate.dynamo.hints.hint import split_hint_key
+from quorate.dynamo.ring.metadata import voters
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.transition import StagedRing, Transition
+from quorate.node.messages import Message
 from quorate.node.node import Node
+from quorate.node.store import Admin, Failure, MembershipChange, Remedy
 from quorate_testing.sim.candidates import Candidates, region_plan
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.faults.kinds import MEMBERSHIP, PROPERTIES

@@ -22,12 +22,12 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 
-from quorate.core.causality.dotted_version_vectors import live_siblings, names_operation
-from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
-from quorate.core.causality.version_vectors import end_of_block, join
-from quorate.core.keyspace import split_storage_key
-from quorate.core.limits import CLOCK_SKEW_MAX_MS, ENDED_MAX, READ_OPERATIONS_MIN, REQUEST_TIMEOUT_MAX_MS
-from quorate.core.record import TOMBSTONE, Dot, Record, Sibling, VersionVector
+from quorate.base.keyspace import split_storage_key
+from quorate.base.limits import CLOCK_SKEW_MAX_MS, ENDED_MAX, READ_OPERATIONS_MIN, REQUEST_TIMEOUT_MAX_MS
+from quorate.dynamo.versions.dotted_version_vectors import live_siblings, names_operation
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record import TOMBSTONE, Dot, Record, Sibling, VersionVector
+from quorate.dynamo.versions.version_vectors import end_of_block, join
 from quorate_testing.sim.graves import Graves
 from quorate_testing.sim.history import (
     FAILED,
@@ -95,7 +95,7 @@ def check_no_loss(
         # One event of a write stands for all, and who has replaced one has replaced them all.
         accounted = any(dot in standing or covers(replaced, dot) for dot in observer.dots_of(write))
         # A change of `conflicts` drops a tombstone beside a live sibling, also if it is then aborted
-        # (`core.conversion.settled`). Check Z shows that what the delete has covered stays gone.
+        # (`node.buckets.conversion_rules.settled`). Check Z shows that what the delete has covered stays gone.
         accounted |= last_write_wins and not beatable and write.delete and write.context is not None
         for ack in write.acks if write.w >= w_min else []:
             dots = observer.acked_dots(write, ack.clock)

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from quorate.core.causality.dotted_version_vectors import without_unread_strings
-from quorate.core.record import EMPTY_CONTEXT, Context
-from quorate.core.store import (
+from quorate.dynamo.versions.dotted_version_vectors import without_unread_strings
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
+from quorate.node.store import (
     Failure,
     GetRequest,
     GetResult,

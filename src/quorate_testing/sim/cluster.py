@@ -8,21 +8,21 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from quorate.core.buckets import BucketProperties, BucketTable, table_with
-from quorate.core.errors import StorageError
-from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
-from quorate.core.keyspace import canonical_name, slot_of_name, split_storage_key, storage_key
-from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.membership.ring_ledger import Memory
-from quorate.core.pages.page_set import PageSet
-from quorate.core.ports import Space
-from quorate.core.record import Context, VersionVector, decode_record
-from quorate.core.ring.metadata import ClusterMetadata, to_value
-from quorate.core.ring.ring import Member
-from quorate.core.ring.transition import StagedRing, staged
+from quorate.base.errors import StorageError
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.base.keyspace import canonical_name, slot_of_name, split_storage_key, storage_key
+from quorate.base.node_ports import Ports
+from quorate.base.options import NodeOptions
+from quorate.base.ports import Space
+from quorate.dynamo.ring.buckets import BucketProperties, BucketTable, table_with
+from quorate.dynamo.ring.metadata import ClusterMetadata, to_value
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.transition import StagedRing, staged
+from quorate.dynamo.versions.record import Context, VersionVector, decode_record
+from quorate.node.membership.paxos.ledger import Memory
+from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.node import Node
-from quorate.node.options import NodeOptions
-from quorate.node.ports import Ports
+from quorate.node.pages.page_set import PageSet
 from quorate_testing.sim.clocks import MachineClock
 from quorate_testing.sim.copies import Copies
 from quorate_testing.sim.disk import Disk, Picture, SimEngine

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from quorate.core.wire.age import FrameAge
+from quorate.net.age import FrameAge
 
 if TYPE_CHECKING:
     from quorate_testing.sim.transport import SimTransport

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Mapping, Sequence
 
-from quorate.core.causality.version_vectors import descends, join
-from quorate.core.hints import hint_key
-from quorate.core.ports import Space
-from quorate.core.record import Dot, VersionVector
+from quorate.base.ports import Space
+from quorate.dynamo.hints.hint import hint_key
+from quorate.dynamo.versions.record import Dot, VersionVector
+from quorate.dynamo.versions.version_vectors import descends, join
 from quorate_testing.sim.disk import Disk
 from quorate_testing.sim.history import covers
 from quorate_testing.sim.observer import hinted_clock, known_clock, readable_hint

@@ -29,10 +29,10 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Final, Literal
 
 from quorate.adapters.storage.memory import CopiedPin
-from quorate.core.errors import DamagedBlock, StorageError
-from quorate.core.pages.page_log import LOGS, pages_in
-from quorate.core.pages.page_set import ID_BYTES, PAGES
-from quorate.core.ports import OpenReport, Space, Witness, WriteOperation
+from quorate.base.errors import DamagedBlock, StorageError
+from quorate.base.ports import OpenReport, Space, Witness, WriteOperation
+from quorate.node.pages.page_log import LOGS, pages_in
+from quorate.node.pages.page_set import ID_BYTES, PAGES
 from quorate_testing.sim.loop import Process, VirtualLoop
 from quorate_testing.sim.random_streams import SeededRng
 

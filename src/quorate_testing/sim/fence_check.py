@@ -8,8 +8,8 @@ judged by check W, which looks at the disks.) A process that stands still has as
 
 from __future__ import annotations
 
-from quorate.core.errors import StorageError
-from quorate.core.messages import Message, Status, WriteBatch, WriteBatchReply, WriteReply
+from quorate.base.errors import StorageError
+from quorate.node.messages import Message, Status, WriteBatch, WriteBatchReply, WriteReply
 from quorate_testing.sim.cluster import Cluster, Machine
 from quorate_testing.sim.history import Violation
 

@@ -14,11 +14,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from quorate.core.causality.beaten import is_beaten, unbeaten
-from quorate.core.causality.dotted_version_vectors import live_siblings, name_of_operation, winner
-from quorate.core.causality.version_vectors import descends, join
-from quorate.core.keyspace import split_storage_key
-from quorate.core.record import TOMBSTONE, Dot, Record, Sibling, VersionVector
+from quorate.base.keyspace import split_storage_key
+from quorate.dynamo.versions.dotted_version_vectors import live_siblings, name_of_operation, winner
+from quorate.dynamo.versions.last_write_wins import is_beaten, unbeaten
+from quorate.dynamo.versions.record import TOMBSTONE, Dot, Record, Sibling, VersionVector
+from quorate.dynamo.versions.version_vectors import descends, join
 from quorate_testing.sim.history import Violation, covers
 from quorate_testing.sim.register_client import BUCKET_REGISTERS
 

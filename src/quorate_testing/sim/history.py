@@ -11,7 +11,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from quorate.core.record import TOMBSTONE, Dot, Sibling, VersionVector
+from quorate.dynamo.versions.record import TOMBSTONE, Dot, Sibling, VersionVector
 
 Outcome = Literal["ok", "failed", "unknown"]
 

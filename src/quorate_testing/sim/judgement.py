@@ -6,12 +6,12 @@ checkers; here the two meet what lies on the disks.
 
 from __future__ import annotations
 
-from quorate.core.envelope import unpack
-from quorate.core.errors import DamagedRecord
-from quorate.core.keyspace import split_storage_key
-from quorate.core.pages.layout import unpaged
-from quorate.core.ports import Space
-from quorate.core.record import Record
+from quorate.base.errors import DamagedRecord
+from quorate.base.keyspace import split_storage_key
+from quorate.base.ports import Space
+from quorate.dynamo.versions.record import Record
+from quorate.node.pages.layout import unpaged
+from quorate.storage.envelope import unpack
 from quorate_testing.sim import checkers
 from quorate_testing.sim.cell_client import BUCKET_CELLS, check_cells
 from quorate_testing.sim.changes import Changes

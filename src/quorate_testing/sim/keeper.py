@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from quorate.core.record import LIFETIME_CHANGED, Record, Sibling
-from quorate.core.store import LifetimeRequest, LifetimeResult
+from quorate.dynamo.versions.record import LIFETIME_CHANGED, Record, Sibling
+from quorate.node.store import LifetimeRequest, LifetimeResult
 from quorate_testing.sim.history import History, LifetimeEntry, Violation
 from quorate_testing.sim.random_streams import SeededRng
 

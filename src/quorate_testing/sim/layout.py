@@ -6,8 +6,8 @@ from typing import Final
 
 import msgspec
 
-from quorate.core.ring.create import create_ring
-from quorate.core.ring.ring import Member, Ring
+from quorate.dynamo.ring.create import create_ring
+from quorate.dynamo.ring.ring import Member, Ring
 
 CLUSTER_ID = "5" * 32
 REGIONS: Final = ("eu", "us", "ap")

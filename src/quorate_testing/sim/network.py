@@ -18,14 +18,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
-from quorate.core.limits import (
+from quorate.base.limits import (
     PEER_PING_INTERVAL_MS,
     PEER_SILENCE_TIMEOUT_MS,
     RECONNECT_DELAY_MAX_MS,
     RECONNECT_DELAY_MIN_MS,
 )
-from quorate.core.messages import Message
-from quorate.core.wire.codec import decode_messages
+from quorate.net.codec import decode_messages
+from quorate.node.messages import Message
 from quorate_testing.sim.clocks import MachineClock
 from quorate_testing.sim.connection import CLOSED, OPEN, Connection
 from quorate_testing.sim.link import Link

@@ -12,7 +12,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable
 
-from quorate.core.record import Dot, VersionVector
+from quorate.dynamo.versions.record import Dot, VersionVector
 from quorate_testing.sim.history import Ack, History, ReadEntry, Violation, WriteEntry, covers
 
 

@@ -12,14 +12,14 @@ from collections.abc import Callable
 
 import msgspec
 
-from quorate.core.causality.actor import member_of
-from quorate.core.causality.dotted_version_vectors import is_derived
-from quorate.core.causality.version_vectors import join
-from quorate.core.envelope import unpack
-from quorate.core.errors import DamagedRecord
-from quorate.core.hints import Hint, split_hint_key, unpack_hint
-from quorate.core.ports import Space
-from quorate.core.record import TOMBSTONE, Dot, Record, Sibling, VersionVector, check, decode_record
+from quorate.base.errors import DamagedRecord
+from quorate.base.ports import Space
+from quorate.dynamo.hints.hint import Hint, split_hint_key, unpack_hint
+from quorate.dynamo.versions.actor import member_of
+from quorate.dynamo.versions.dotted_version_vectors import is_derived
+from quorate.dynamo.versions.record import TOMBSTONE, Dot, Record, Sibling, VersionVector, check, decode_record
+from quorate.dynamo.versions.version_vectors import join
+from quorate.storage.envelope import unpack
 from quorate_testing.sim.graves import Graves
 from quorate_testing.sim.history import Violation, WriteEntry, covers, same_event
 

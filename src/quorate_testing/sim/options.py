@@ -10,7 +10,7 @@ from typing import Literal
 
 import msgspec
 
-from quorate.core.buckets import Durability
+from quorate.dynamo.ring.buckets import Durability
 from quorate_testing.sim.faults import KINDS
 from quorate_testing.sim.history import Violation
 

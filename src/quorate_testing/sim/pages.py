@@ -6,14 +6,14 @@ from collections.abc import Callable, Iterable, Iterator
 
 from msgspec.structs import replace
 
-from quorate.core.envelope import unpack
-from quorate.core.errors import DamagedRecord
-from quorate.core.pages.layout import roots_in
-from quorate.core.pages.members import PagedMembers
-from quorate.core.pages.page_set import PageSet, Rows, children_in, rows_in
-from quorate.core.store import GetResult
+from quorate.base.errors import DamagedRecord
+from quorate.base.options import NodeOptions
 from quorate.node.node import Node
-from quorate.node.options import NodeOptions
+from quorate.node.pages.layout import roots_in
+from quorate.node.pages.members import PagedMembers
+from quorate.node.pages.page_set import PageSet, Rows, children_in, rows_in
+from quorate.node.store import GetResult
+from quorate.storage.envelope import unpack
 from quorate_testing.sim.disk import Disk
 
 _SMALL_FANOUT = 2

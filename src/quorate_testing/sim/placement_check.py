@@ -7,12 +7,12 @@ has asked for must be as many as the hosts suggest.
 
 from __future__ import annotations
 
-from quorate.core.buckets import copies_for
-from quorate.core.ring.joint import JointPlacements
-from quorate.core.ring.metadata import ClusterMetadata
-from quorate.core.ring.regions import members_by_region
-from quorate.core.ring.succession import hosts_of
-from quorate.core.ring.transition import StagedRing
+from quorate.dynamo.ring.buckets import copies_for
+from quorate.dynamo.ring.joint import JointPlacements
+from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.dynamo.ring.regions import members_by_region
+from quorate.dynamo.ring.transition import StagedRing
+from quorate.node.membership.plans.succession import hosts_of
 from quorate_testing.sim.history import Violation
 
 

@@ -1,8 +1,9 @@
 """The check Q: whenever the ring moves on, the replicas that are read from now on hold what was acknowledged.
 
 A read meets a write in one replica at least, if R + W > N. Reads that fall into the short time in which a broken stage
-would show are rare, so the reason why they may succeed is checked itself (`core.ring.advance`): when a ring is decided,
-each write that was acknowledged with W of homes is on W of those that it has read, whichever ring it was written by.
+would show are rare, so the reason why they may succeed is checked itself (`node.membership.plans.advance`): when a ring
+is decided, each write that was acknowledged with W of homes is on W of those that it has read, whichever ring it was
+written by.
 
 Where n, r and w change, that is all but R − 1 of those that are read, with the R of that moment.
 

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec.structs import replace
 
-from quorate.core import changes
-from quorate.core.cells import COUNTER
-from quorate.core.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED, Change
-from quorate.core.record import Context
-from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.versions.record import Context
+from quorate.node.crdt import changes
+from quorate.node.crdt.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED, Change
+from quorate.node.crdt.elements import COUNTER
+from quorate.node.store import Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Violation
 from quorate_testing.sim.random_streams import SeededRng
 from quorate_testing.sim.registers.history import (

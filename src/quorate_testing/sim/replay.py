@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from quorate_testing.sim.options import SimOptions
 
 SKIPPED_MAX = 100_000

@@ -14,14 +14,14 @@ from itertools import product
 
 import msgspec
 
-from quorate.core.buckets import DEFAULTS
-from quorate.core.keyspace import split_storage_key
-from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.ring.advance import Quorum
-from quorate.core.ring.joint import JointPlacement, JointPlacements
-from quorate.core.ring.metadata import ClusterMetadata, of_value
-from quorate.core.ring.regions import regions_of
-from quorate.core.ring.transition import StagedRing, Transition
+from quorate.base.keyspace import split_storage_key
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.joint import JointPlacement, JointPlacements
+from quorate.dynamo.ring.metadata import ClusterMetadata, of_value
+from quorate.dynamo.ring.regions import regions_of
+from quorate.dynamo.ring.transition import StagedRing, Transition
+from quorate.node.membership.paxos.protocol import RingValue
+from quorate.node.membership.plans.advance import Quorum
 from quorate_testing.sim.history import Violation
 
 RECENT_US = 30_000_000

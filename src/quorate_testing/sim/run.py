@@ -14,12 +14,12 @@ import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from quorate.core.buckets import DEFAULTS
-from quorate.core.keyspace import split_storage_key
-from quorate.core.record import VersionVector
-from quorate.core.ring.regions import regions_of
-from quorate.core.store import Admin, Failure, GetRequest, GetResult
-from quorate.node.serving.far_copies import FAR_TIMEOUT_MS
+from quorate.base.keyspace import split_storage_key
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.regions import regions_of
+from quorate.dynamo.versions.record import VersionVector
+from quorate.node.regions.replication import FAR_TIMEOUT_MS
+from quorate.node.store import Admin, Failure, GetRequest, GetResult
 from quorate_testing.sim.availability import Availability
 from quorate_testing.sim.bucket_generations.run import BucketSimulation
 from quorate_testing.sim.changes import Changes

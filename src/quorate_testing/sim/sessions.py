@@ -24,9 +24,9 @@ twice, or claimed events that it had forgotten, shows up here.
 Excuses of S-RYW and S-MR, as in `checkers.check_quorum_reads`: a copy may have been lost legitimately since (after a
 loss only what began later counts, and a read during which one happened says nothing), and what was collected need not
 be known. Dots that were read before they were synced may also go with a lost machine, which for them is a loss even
-where no acknowledged write can be. While the members change, only quorums of the bucket's r and w are promised to
-meet (`core.ring.advance`): what stands on one replica need not have been handed over before the next ring is read, so
-then even r=n makes no dot sure that nobody acknowledged.
+where no acknowledged write can be. While the members change, only quorums of the bucket's r and w are promised to meet
+(`node.membership.plans.advance`): what stands on one replica need not have been handed over before the next ring is
+read, so then even r=n makes no dot sure that nobody acknowledged.
 
 No guarantee follows for a put without a context: what it replaced is what its replicas held, which the session never
 saw. Where fallbacks may answer, no quorum is sure to meet (SOSP 2007, §4.6).
@@ -45,8 +45,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from quorate.core.causality.version_vectors import descends, end_of_block, join
-from quorate.core.record import Actor, Dot, Record, Sibling, VersionVector
+from quorate.dynamo.versions.record import Actor, Dot, Record, Sibling, VersionVector
+from quorate.dynamo.versions.version_vectors import descends, end_of_block, join
 from quorate_testing.sim.graves import Graves
 from quorate_testing.sim.history import History, ReadEntry, Violation, WriteEntry, covers
 from quorate_testing.sim.observer import Observer

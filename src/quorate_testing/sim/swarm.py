@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import msgspec
 
-from quorate.core.buckets import BucketProperties, BucketSettings, BucketTable, Durability, copies_for
-from quorate.core.limits import KIB, MIB
-from quorate.node.options import NodeOptions
+from quorate.base.limits import KIB, MIB
+from quorate.base.options import NodeOptions
+from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings, BucketTable, Durability, copies_for
 from quorate_testing.sim.cell_client import BUCKET_CELLS
 from quorate_testing.sim.cell_client import CLIENTS_MAX as CELL_CLIENTS_MAX
 from quorate_testing.sim.faults.kinds import MEMBERSHIP, PROPERTIES, enabled

@@ -14,13 +14,13 @@ from typing import Any
 
 import msgspec
 
-from quorate.core.errors import CallerError
-from quorate.core.hints import split_hint_key
-from quorate.core.keyspace import split_name
-from quorate.core.messages import Message
-from quorate.core.ports import Space
-from quorate.core.store import GetRequest, PutRequest
-from quorate.core.wire.codec import decode_messages
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import split_name
+from quorate.base.ports import Space
+from quorate.dynamo.hints.hint import split_hint_key
+from quorate.net.codec import decode_messages
+from quorate.node.messages import Message
+from quorate.node.store import GetRequest, PutRequest
 from quorate_testing.sim.bucket_generations.run import BucketSimulation
 from quorate_testing.sim.mixed.run import MixedSimulation
 from quorate_testing.sim.mutants.registry import planted

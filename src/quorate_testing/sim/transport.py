@@ -1,6 +1,6 @@
 """The simulated transport: one incarnation of one node's process, and whom it wants to be connected with.
 
-Who lets whom in is what a real handshake settles (see `core.ports.Transport.set_members`): a member is let in, and so
+Who lets whom in is what a real handshake settles (see `base.ports.Transport.set_members`): a member is let in, and so
 is a newcomer that this node has not heard of yet, whose number is above all that it knows. Whoever was removed is
 refused by that name, unless this node lets it linger.
 """
@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from math import inf
 from typing import TYPE_CHECKING
 
-from quorate.core.messages import Message
-from quorate.core.ports import PeerHandler
-from quorate.core.ring.ring import Member
-from quorate.core.ring.transition import Departed
-from quorate.core.wire.codec import encode_messages
+from quorate.base.ports import PeerHandler
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.transition import Departed
+from quorate.net.codec import encode_messages
+from quorate.node.messages import Message
 from quorate_testing.sim.clocks import MachineClock
 from quorate_testing.sim.connection import Connection
 from quorate_testing.sim.loop import Process

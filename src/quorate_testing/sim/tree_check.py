@@ -7,11 +7,11 @@ can say what its partition's trees must be.
 
 from __future__ import annotations
 
-from quorate.core.envelope import unpack
-from quorate.core.errors import DamagedRecord
-from quorate.core.merkle.trees import HashTree
-from quorate.core.ports import Space
+from quorate.base.errors import DamagedRecord
+from quorate.base.ports import Space
+from quorate.dynamo.repair.merkle import HashTree
 from quorate.node.node import Node
+from quorate.storage.envelope import unpack
 from quorate_testing.sim.disk import Disk
 from quorate_testing.sim.history import Violation
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.core.store import Admin, Failure
+from quorate.node.store import Admin, Failure
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.faults.kinds import PROPERTIES
 from quorate_testing.sim.faults.schedule import Faults

@@ -12,8 +12,13 @@ from typing import Any
 
 import msgspec
 
-from quorate.core.causality.actor import epoch_of, member_of
-from quorate.core.changes import (
+from quorate.base.errors import QuorateError
+from quorate.base.keyspace import split_storage_key
+from quorate.dynamo.versions.actor import epoch_of, member_of
+from quorate.dynamo.versions.record import TOMBSTONE, Context, Sibling, VersionVector
+from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot
+from quorate.node.consensus.registers import decode_register
+from quorate.node.crdt.changes import (
     ADD,
     ASSIGN,
     CLAIM_SOURCE,
@@ -35,13 +40,8 @@ from quorate.core.changes import (
     WITHDRAW,
     Change,
 )
-from quorate.core.errors import QuorateError
-from quorate.core.keyspace import split_storage_key
-from quorate.core.messages import Message, Status
-from quorate.core.record import TOMBSTONE, Context, Sibling, VersionVector
-from quorate.core.record_types import NO_BALLOT, Ballot
-from quorate.core.registers import decode_register
-from quorate.core.store import (
+from quorate.node.messages import Message, Status
+from quorate.node.store import (
     Failure,
     GetRequest,
     GetResult,

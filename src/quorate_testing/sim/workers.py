@@ -22,7 +22,7 @@ from contextlib import contextmanager, suppress
 from multiprocessing.connection import Connection, wait
 from typing import Generic, TypeVar, cast
 
-from quorate.core.errors import QuorateError
+from quorate.base.errors import QuorateError
 
 TASKS_AHEAD_PER_JOB = 3
 JOIN_TIMEOUT_S = 10.0

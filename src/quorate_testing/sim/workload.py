@@ -15,11 +15,11 @@ from typing import Final
 
 import msgspec
 
-from quorate.core.causality.actor import member_of
-from quorate.core.causality.version_vectors import join
-from quorate.core.keyspace import split_storage_key
-from quorate.core.record import Dot, VersionVector
-from quorate.core.store import Failure, GetRequest, KeysRequest, LifetimeRequest, PutRequest
+from quorate.base.keyspace import split_storage_key
+from quorate.dynamo.versions.actor import member_of
+from quorate.dynamo.versions.record import Dot, VersionVector
+from quorate.dynamo.versions.version_vectors import join
+from quorate.node.store import Failure, GetRequest, KeysRequest, LifetimeRequest, PutRequest
 from quorate_testing.sim.availability import Availability
 from quorate_testing.sim.cell_client import NAMES as CELL_NAMES
 from quorate_testing.sim.cell_client import CellClient, CellHistory

@@ -19,10 +19,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from quorate.core.errors import QuorateError, StartupError
-from quorate.core.keyspace import canonical_name, slot_of_name, storage_key
-from quorate.core.ring.preference import PreferenceLists
-from quorate.core.ring.ring import Member
+from quorate.base.errors import QuorateError, StartupError
+from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
+from quorate.dynamo.ring.preference import PreferenceLists
+from quorate.dynamo.ring.ring import Member
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, write_cluster_file
 from quorate.server.directory.data_directory import new_id
 from quorate.server.network.listeners import bind

@@ -12,9 +12,9 @@ from typing import Any, Final, TypeVar
 
 import hiredis
 
+from quorate.base.errors import Unavailable
+from quorate.base.limits import KIB
 from quorate.client.wire.protocol import encode
-from quorate.core.errors import Unavailable
-from quorate.core.limits import KIB
 from quorate_testing.sim.transactions.dialogue import LOST, Dialogue, Words, in_buckets
 
 T = TypeVar("T")

@@ -14,8 +14,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from quorate.core.errors import QuorateError
-from quorate.core.limits import MIB
+from quorate.base.errors import QuorateError
+from quorate.base.limits import MIB
 
 COMMAND_TIMEOUT_S: Final = 20.0
 DISK_BYTES: Final = 96 * MIB

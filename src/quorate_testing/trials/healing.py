@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.core.errors import QuorateError
+from quorate.base.errors import QuorateError
 from quorate_testing.trials.cluster import RealCluster, RealNode, TrialError
 from quorate_testing.trials.link import ask
 

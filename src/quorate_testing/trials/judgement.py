@@ -21,11 +21,11 @@ from contextlib import ExitStack
 from typing import Final
 
 from quorate.adapters.storage.rocksdb import RocksDbEngine
-from quorate.core.envelope import unpack
-from quorate.core.errors import DamagedRecord
-from quorate.core.ports import Engine, Space
-from quorate.core.record import Record, Sibling
+from quorate.base.errors import DamagedRecord
+from quorate.base.ports import Engine, Space
+from quorate.dynamo.versions.record import Record, Sibling
 from quorate.server.directory.data_directory import DataDirectory
+from quorate.storage.envelope import unpack
 from quorate_testing.sim import checkers
 from quorate_testing.sim.history import History, ReadEntry, Violation, WriteEntry
 from quorate_testing.sim.observer import Observer, readable_record

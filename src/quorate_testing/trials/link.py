@@ -13,9 +13,9 @@ from typing import Any
 
 import hiredis
 
+from quorate.base.errors import Unavailable
+from quorate.base.limits import KIB
 from quorate.client.wire.protocol import encode
-from quorate.core.errors import Unavailable
-from quorate.core.limits import KIB
 
 _READ_BYTES = 64 * KIB
 

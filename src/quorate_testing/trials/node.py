@@ -13,8 +13,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from quorate._platform import die_with_parent
-from quorate.core.errors import QuorateError
-from quorate.core.ports import Engine
+from quorate.base.errors import QuorateError
+from quorate.base.ports import Engine
 from quorate.server.configuration import load_configuration
 from quorate.server.process import run_node
 from quorate_testing.trials.clocks import OffsetClock

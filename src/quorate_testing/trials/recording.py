@@ -29,9 +29,9 @@ from typing import Final
 
 import msgspec
 
-from quorate.core.errors import StorageError
-from quorate.core.limits import MIB
-from quorate.core.ports import Engine, OpenReport, Space, WriteOperation
+from quorate.base.errors import StorageError
+from quorate.base.limits import MIB
+from quorate.base.ports import Engine, OpenReport, Space, WriteOperation
 
 RECORDED: Final = (Space.DATA, Space.HINTS)
 ENTRY_BYTES_MAX: Final = 256 * MIB

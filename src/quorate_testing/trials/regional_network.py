@@ -28,7 +28,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from quorate.core.errors import QuorateError
+from quorate.base.errors import QuorateError
 from quorate_testing.trials.ground import CommandFailed, Skipped, command
 from quorate_testing.trials.namespaces import Namespaces
 from quorate_testing.trials.switch import Switch

@@ -18,10 +18,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from quorate.core.causality.version_vectors import descends, join
-from quorate.core.hints import hint_key
-from quorate.core.ports import Engine, Space
-from quorate.core.record import Dot, Record, VersionVector
+from quorate.base.ports import Engine, Space
+from quorate.dynamo.hints.hint import hint_key
+from quorate.dynamo.versions.record import Dot, Record, VersionVector
+from quorate.dynamo.versions.version_vectors import descends, join
 from quorate_testing.sim.history import Ack, Violation, WriteEntry, covers
 from quorate_testing.sim.observer import (
     Observer,

@@ -22,7 +22,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.core.errors import QuorateError
+from quorate.base.errors import QuorateError
 from quorate_testing.sim.history import Violation
 from quorate_testing.sim.random_streams import Streams
 from quorate_testing.sim.register_client import check_registers

@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from quorate.core.errors import Unavailable
+from quorate.base.errors import Unavailable
 from quorate_testing.sim.random_streams import SeededRng, Streams
 from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table
 from quorate_testing.sim.transactions.games import all_games

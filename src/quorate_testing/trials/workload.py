@@ -21,14 +21,14 @@ from typing import Any, Final
 import msgspec
 from xxhash import xxh3_64_intdigest
 
+from quorate.base.errors import CallerError, OutcomeUnknown, QuorateError, Unavailable
+from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import Command
-from quorate.core.causality.context import decode_context
-from quorate.core.causality.dotted_version_vectors import without_unread_strings
-from quorate.core.errors import CallerError, OutcomeUnknown, QuorateError, Unavailable
-from quorate.core.limits import REQUEST_TIMEOUT_DEFAULT_MS
-from quorate.core.record import VersionVector
+from quorate.dynamo.versions.context import decode_context
+from quorate.dynamo.versions.dotted_version_vectors import without_unread_strings
+from quorate.dynamo.versions.record import VersionVector
 from quorate_testing.sim.history import Ack, Source, WriteEntry
 from quorate_testing.sim.random_streams import SeededRng, Streams
 from quorate_testing.trials.cluster import RealCluster, TrialError

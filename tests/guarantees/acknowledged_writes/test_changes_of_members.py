@@ -6,16 +6,16 @@ from typing import Any
 
 import pytest
 
-from quorate.core.buckets import BucketProperties
-from quorate.core.envelope import unpack
-from quorate.core.errors import StorageError
-from quorate.core.keyspace import split_storage_key
-from quorate.core.messages import Write, WriteBatch
-from quorate.core.ports import Space
-from quorate.core.record import decode_record
-from quorate.core.ring.transition import Stage
-from quorate.core.store import Admin, Failure, GetResult, MembershipChange, PutRequest, PutResult
-from quorate.node.ring.keeper import LEDGER_KEY
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import split_storage_key
+from quorate.base.ports import Space
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.ring.transition import Stage
+from quorate.dynamo.versions.record import decode_record
+from quorate.node.membership.current_ring import LEDGER_KEY
+from quorate.node.messages import Write, WriteBatch
+from quorate.node.store import Admin, Failure, GetResult, MembershipChange, PutRequest, PutResult
+from quorate.storage.envelope import unpack
 from tests.guarantees.support.clusters import read_and_delete
 from tests.guarantees.support.links import HoldingCluster
 from tests.guarantees.support.traffic import SlowNetwork, Traffic

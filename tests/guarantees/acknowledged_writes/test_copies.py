@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core.buckets import DEFAULTS
-from quorate.core.ring.advance import Quorum
-from quorate.core.ring.claim import claim
-from quorate.core.ring.create import create_ring
-from quorate.core.ring.joint import JointPlacements
-from quorate.core.ring.placement import check_ring
-from quorate.core.ring.plan import Plan, plan_join, plan_leave, plan_replace, start
-from quorate.core.ring.preference import PreferenceLists
-from quorate.core.ring.ring import Member, Ring
-from quorate.core.ring.transition import StagedRing, next_stage, staged
-from quorate.core.store import Admin, Failure, GetResult, MembershipChange, PutResult
-from quorate.node.options import NodeOptions
-from quorate.node.ring.keeper import HESITATION_MS
+from quorate.base.options import NodeOptions
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.claim import claim
+from quorate.dynamo.ring.create import create_ring
+from quorate.dynamo.ring.joint import JointPlacements
+from quorate.dynamo.ring.placement import check_ring
+from quorate.dynamo.ring.preference import PreferenceLists
+from quorate.dynamo.ring.ring import Member, Ring
+from quorate.dynamo.ring.transition import StagedRing, next_stage, staged
+from quorate.node.membership.current_ring import HESITATION_MS
+from quorate.node.membership.plans.advance import Quorum
+from quorate.node.membership.plans.plan import Plan, plan_join, plan_leave, plan_replace, start
+from quorate.node.store import Admin, Failure, GetResult, MembershipChange, PutResult
 from tests.guarantees.support.clusters import add_members, configure, read_and_delete
 from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, lose_hints
 from tests.unit.membership_cluster import KEYS, MembershipCluster

@@ -5,14 +5,14 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from quorate.core.ports import Space
-from quorate.core.ring.create import create_ring
-from quorate.core.ring.ring import Ring
-from quorate.core.ring.transition import staged
-from quorate.core.store import MembershipChange, PutResult
-from quorate.node.healing.handoff import DETOUR_INTERVAL_MS
-from quorate.node.options import NodeOptions
-from quorate.node.ring.keeper import LEDGER_KEY
+from quorate.base.options import NodeOptions
+from quorate.base.ports import Space
+from quorate.dynamo.hints.handoff import DETOUR_INTERVAL_MS
+from quorate.dynamo.ring.create import create_ring
+from quorate.dynamo.ring.ring import Ring
+from quorate.dynamo.ring.transition import staged
+from quorate.node.membership.current_ring import LEDGER_KEY
+from quorate.node.store import MembershipChange, PutResult
 from tests.unit.collecting import GRACE_HOURS
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import SmallCluster, founding, member

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from quorate.core.messages import FarWrite, Write
-from quorate.core.registers import register_of_peer
-from quorate.node.serving.get_operation import result_of
+from quorate.dynamo.quorum.get_operation import result_of
+from quorate.node.consensus.registers import register_of_peer
+from quorate.node.messages import FarWrite, Write
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import AP, EU, US, Regions, is_refused, send
 

@@ -11,14 +11,14 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from quorate.core.causality.actor import EpochCounter, member_of
-from quorate.core.causality.dotted_version_vectors import live_siblings
-from quorate.core.envelope import digest_of, pack, unpack
-from quorate.core.errors import DamagedRecord, StorageError
-from quorate.core.ports import Space, Witness
-from quorate.core.record import EMPTY_CONTEXT, Context, encode_record
-from quorate.core.store import Admin, Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.ports import Space, Witness
+from quorate.dynamo.versions.actor import EpochCounter, member_of
+from quorate.dynamo.versions.dotted_version_vectors import live_siblings
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, encode_record
 from quorate.node.peers.known_incarnations import INCARNATIONS_KEY
+from quorate.node.store import Admin, Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.storage.envelope import digest_of, pack, unpack
 from tests.conftest import Cluster as RealCluster
 from tests.guarantees.support.clusters import add_sibling, record_at
 from tests.property.pure_replicas import (

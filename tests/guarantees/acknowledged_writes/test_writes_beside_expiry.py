@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from quorate.core.limits import EXPIRED_STRINGS_MAX, SIBLINGS_MAX
-from quorate.core.record import Record, check
-from quorate.core.store import PutResult
+from quorate.base.limits import EXPIRED_STRINGS_MAX, SIBLINGS_MAX
+from quorate.dynamo.versions.record import Record, check
+from quorate.node.store import PutResult
 from tests.guarantees.support.clusters import record_at
 from tests.guarantees.support.commands import MEMBERS, always_writable, call_with_contexts
 from tests.guarantees.support.links import EU, US, Regions

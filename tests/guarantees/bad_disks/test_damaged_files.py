@@ -16,15 +16,15 @@ import quorate
 from quorate.adapters.storage.high_water_mark import high_water_mark_file, read_high_water_mark
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.rocksdb_logs import disarm, whole_bytes
-from quorate.core.envelope import unpack
-from quorate.core.errors import StartupError
-from quorate.core.ports import OpenReport, Space
-from quorate.core.record import decode_record
-from quorate.node.storage.documents import opened
+from quorate.base.errors import StartupError
+from quorate.base.ports import OpenReport, Space
+from quorate.dynamo.versions.record import decode_record
 from quorate.server.cluster.identity import Standing, establish, identify
 from quorate.server.cluster.joining import prepare
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import Candidate, DataDirectory, Retirement
+from quorate.storage.documents import opened
+from quorate.storage.envelope import unpack
 from tests.conftest import QUORATE, NodeProcess, clusters, free_base_port, run_cli
 from tests.guarantees.support.damage import (
     END,

@@ -7,13 +7,13 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
-from quorate.core.errors import StartupError
-from quorate.core.limits import SCAN_CHUNK_RECORDS
-from quorate.core.ports import Space
-from quorate.core.store import GetResult, PutResult
-from quorate.node.peers.steps import run
-from quorate.node.ring.keeper import LEDGER_KEY
-from quorate.node.storage.epochs import EPOCH_KEY
+from quorate.base.errors import StartupError
+from quorate.base.limits import SCAN_CHUNK_RECORDS
+from quorate.base.ports import Space
+from quorate.dynamo.versions.epochs import EPOCH_KEY
+from quorate.net.waits import run
+from quorate.node.membership.current_ring import LEDGER_KEY
+from quorate.node.store import GetResult, PutResult
 from tests.guarantees.support.clusters import configure
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, deleted, gone
 from tests.unit.exchange_cluster import exchange

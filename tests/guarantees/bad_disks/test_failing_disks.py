@@ -16,13 +16,13 @@ import pytest
 
 from quorate.adapters.storage import directory_check as presence_module
 from quorate.adapters.storage.directory_check import Presence
-from quorate.core.errors import StorageError
-from quorate.core.messages import Message, Write, WriteBatch
-from quorate.core.ports import Space, WriteOperation
-from quorate.core.store import Admin, Failure, PutResult
+from quorate.base.errors import StorageError
+from quorate.base.ports import Space, WriteOperation
+from quorate.dynamo.versions.storage import Storage
+from quorate.node.membership.current_ring import LEDGER_KEY
+from quorate.node.messages import Message, Write, WriteBatch
 from quorate.node.node import Node
-from quorate.node.ring.keeper import LEDGER_KEY
-from quorate.node.storage.storage import Storage
+from quorate.node.store import Admin, Failure, PutResult
 from quorate.server.directory import json_files
 from tests.conftest import Cluster as RealCluster
 from tests.guarantees.support.clusters import configure

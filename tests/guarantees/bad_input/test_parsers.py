@@ -20,33 +20,33 @@ from hypothesis import strategies as st
 from xxhash import xxh32_digest
 
 from quorate.api.resp.parser import RequestParser
+from quorate.base import limits
+from quorate.base.errors import CallerError, DamagedRecord, PeerError, StartupError
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.base.limits import KIB, MIB
+from quorate.base.ports import Space
 from quorate.cli.import_export.rows import CsvRows, JsonRows, Rejected, Row, Rows
-from quorate.core import limits
-from quorate.core.buckets import BucketTable
-from quorate.core.causality.actor import EPOCH_GIVEN_MAX, EPOCH_MASK
-from quorate.core.causality.context import decode_context, encode_context
-from quorate.core.envelope import digest_of, pack, unpack
-from quorate.core.errors import CallerError, DamagedRecord, PeerError, StartupError
-from quorate.core.feature_level import FEATURE_LEVEL_MAX
-from quorate.core.hints import Hint, hint_key, pack_hint, unpack_hint
-from quorate.core.limits import KIB, MIB
-from quorate.core.membership.incarnations import Greeting, encode_greeting
-from quorate.core.membership.ring_consensus import RingValue, value_fault
-from quorate.core.messages import HintedWrite, Read, Write
-from quorate.core.ports import Space
-from quorate.core.record import Context, Record, Sibling, decode_record, encode_record
-from quorate.core.ring.create import create_ring
-from quorate.core.ring.metadata import ClusterMetadata, of_value, to_value
-from quorate.core.ring.transition import staged
-from quorate.core.store import PutResult
-from quorate.core.wire.address import split_address
-from quorate.core.wire.codec import decode_messages, encode_messages
-from quorate.core.wire.framing import FrameReader, frame_header
-from quorate.core.wire.handshake import Handshake, Role
-from quorate.node.serving.listing import decode_cursor
-from quorate.node.storage.documents import opened, sealed
+from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, unpack_hint
+from quorate.dynamo.ring.buckets import BucketTable
+from quorate.dynamo.ring.create import create_ring
+from quorate.dynamo.ring.metadata import ClusterMetadata, of_value, to_value
+from quorate.dynamo.ring.transition import staged
+from quorate.dynamo.versions.actor import EPOCH_GIVEN_MAX, EPOCH_MASK
+from quorate.dynamo.versions.context import decode_context, encode_context
+from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
+from quorate.net.address import split_address
+from quorate.net.codec import decode_messages, encode_messages
+from quorate.net.framing import FrameReader, frame_header
+from quorate.net.handshake import Handshake, Role
+from quorate.node.listing.listing import decode_cursor
+from quorate.node.membership.paxos.protocol import RingValue, value_fault
+from quorate.node.messages import HintedWrite, Read, Write
+from quorate.node.peers.incarnations import Greeting, encode_greeting
+from quorate.node.store import PutResult
 from quorate.server.cluster.cluster_file import found_cluster, read_cluster_file, write_cluster_file
 from quorate.server.settings.addresses import parse_address
+from quorate.storage.documents import opened, sealed
+from quorate.storage.envelope import digest_of, pack, unpack
 from tests.conftest import MakeCluster
 from tests.peer_cluster import credentials, make_identity, make_member
 from tests.property.peer_endpoint import Endpoint, dialing_peer, frame, mutations

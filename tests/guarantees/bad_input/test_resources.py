@@ -11,9 +11,9 @@ import pytest
 import redis
 
 from quorate.api.resp.server import RespServer
-from quorate.core import limits
-from quorate.core.admission.client_memory import ClientMemory
-from quorate.core.limits import KIB, MIB
+from quorate.base import limits
+from quorate.base.admission.client_memory import ClientMemory
+from quorate.base.limits import KIB, MIB
 from tests import crowds
 from tests.conftest import Cluster as RealCluster
 from tests.crowds import FILES_MAX, crowd

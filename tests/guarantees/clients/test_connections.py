@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from quorate.base.errors import CallerError, OutcomeUnknown, QuorateError, Unavailable
 from quorate.client.connections import dns
-from quorate.core.errors import CallerError, OutcomeUnknown, QuorateError, Unavailable
 from tests.conftest import Cluster as RealCluster
 from tests.free_ports import held_port
 from tests.unit.client_fakes import CLOSE, CLUSTER_ID, HANG, FakeCluster, options

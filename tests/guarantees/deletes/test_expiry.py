@@ -7,12 +7,12 @@ from itertools import product
 
 import pytest
 
-from quorate.core.causality.dotted_version_vectors import change_lifetime
-from quorate.core.limits import CLOCK_SKEW_MAX_MS
-from quorate.core.ports import Space
-from quorate.core.record import Dot, Record, Sibling, decode_record
-from quorate.core.store import GetResult, KeysPage, KeysRequest, LifetimeRequest, LifetimeResult, PutResult
-from quorate.core.tombstone_collection import collectable
+from quorate.base.limits import CLOCK_SKEW_MAX_MS
+from quorate.base.ports import Space
+from quorate.dynamo.versions.dotted_version_vectors import change_lifetime
+from quorate.dynamo.versions.record import Dot, Record, Sibling, decode_record
+from quorate.node.store import GetResult, KeysPage, KeysRequest, LifetimeRequest, LifetimeResult, PutResult
+from quorate.node.tombstones.rules import collectable
 from tests.guarantees.support.commands import every_kind
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, gone, lose_hints, sweep
 from tests.unit.exchange_cluster import exchange, held

@@ -7,20 +7,20 @@ from itertools import combinations
 
 import pytest
 
-from quorate.core.causality.dotted_version_vectors import live_siblings
-from quorate.core.envelope import unpack
-from quorate.core.limits import (
+from quorate.base.limits import (
     COLLECT_QUIET_MS,
     COLLECT_TIMEOUT_MS,
     EXCHANGE_RECORDS_HELD_MAX_MS,
     REQUEST_TIMEOUT_MAX_MS,
 )
-from quorate.core.messages import Collect, LeafKeysReply, Message, Status, Write, WriteReply
-from quorate.core.ports import Space
-from quorate.core.record import decode_record
-from quorate.core.store import Admin, Failure, GetResult, MembershipChange, PutRequest, PutResult
-from quorate.node.healing.handoff import HINT_TIMEOUT_MS
-from quorate.node.options import NodeOptions
+from quorate.base.options import NodeOptions
+from quorate.base.ports import Space
+from quorate.dynamo.hints.handoff import HINT_TIMEOUT_MS
+from quorate.dynamo.versions.dotted_version_vectors import live_siblings
+from quorate.dynamo.versions.record import decode_record
+from quorate.node.messages import Collect, LeafKeysReply, Message, Status, Write, WriteReply
+from quorate.node.store import Admin, Failure, GetResult, MembershipChange, PutRequest, PutResult
+from quorate.storage.envelope import unpack
 from tests.guarantees.support.clusters import configure, read_and_delete
 from tests.property.pure_replicas import ActorChoice, Disk, PureReplicas, PureStore, by_the_rule, member_alone
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, deleted, gone, lose_hints, sweep

@@ -8,11 +8,11 @@ import shutil
 import msgspec
 import pytest
 
-from quorate.core.errors import PeerError
-from quorate.core.membership.ring_consensus import Accept, Announcement, Ballot, Prepare, RingValue
-from quorate.core.messages import Message
-from quorate.core.ring.metadata import of_value, to_value
-from quorate.core.wire.handshake import CANDIDATE, NONCE_BYTES, Handshake, HandshakeRefused, Identity, RefusalCode, Role
+from quorate.base.errors import PeerError
+from quorate.dynamo.ring.metadata import of_value, to_value
+from quorate.net.handshake import CANDIDATE, NONCE_BYTES, Handshake, HandshakeRefused, Identity, RefusalCode, Role
+from quorate.node.membership.paxos.protocol import Accept, Announcement, Ballot, Prepare, RingValue
+from quorate.node.messages import Message
 from tests.conftest import QUORATE, NodeProcess
 from tests.conftest import Cluster as RealCluster
 from tests.free_ports import free_ports

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from quorate.core.ports import Witness
-from quorate.core.store import Admin, Failure, PutResult
+from quorate.base.ports import Witness
+from quorate.node.membership.current_ring import HESITATION_MS, NOT_TOLD, WIPED
+from quorate.node.membership.paxos.voter_recovery import PATIENCE_MS
 from quorate.node.peers.known_incarnations import SETTLED_MS
-from quorate.node.ring.keeper import HESITATION_MS, NOT_TOLD, WIPED
-from quorate.node.ring.voter_recovery import PATIENCE_MS
+from quorate.node.store import Admin, Failure, PutResult
 from quorate.server.cluster.cluster_file import (
     ClusterFile,
     found_cluster,

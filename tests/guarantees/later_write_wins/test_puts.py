@@ -10,12 +10,21 @@ from typing import Any
 
 import pytest
 
-from quorate.core.buckets import BucketProperties
-from quorate.core.causality.actor import make_actor, member_of
-from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins, sync, update
-from quorate.core.messages import Message
-from quorate.core.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Context, Record, check, decode_record, encode_record
-from quorate.core.store import GetResult, PutRequest, PutResult
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.versions.actor import make_actor, member_of
+from quorate.dynamo.versions.dotted_version_vectors import context_of, resolve_last_write_wins, sync, update
+from quorate.dynamo.versions.record import (
+    EMPTY_CONTEXT,
+    TOMBSTONE,
+    VALUE,
+    Context,
+    Record,
+    check,
+    decode_record,
+    encode_record,
+)
+from quorate.node.messages import Message
+from quorate.node.store import GetResult, PutRequest, PutResult
 from tests.guarantees.support.clusters import Client, configure, read_and_delete
 from tests.guarantees.support.commands import always_writable
 from tests.planted_bugs import caught

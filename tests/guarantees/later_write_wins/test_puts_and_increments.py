@@ -7,12 +7,12 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from quorate.core.cells import HASH
-from quorate.core.changes import ADD, REMOVE, Change
-from quorate.core.limits import ENDED_MAX
-from quorate.core.messages import Contested, ReadAfterPuts, WriteBatch
-from quorate.core.store import Failure, PutRequest, PutResult
-from quorate.node.storage.arrivals import Arrivals
+from quorate.base.limits import ENDED_MAX
+from quorate.node.crdt.arrivals import Arrivals
+from quorate.node.crdt.changes import ADD, REMOVE, Change
+from quorate.node.crdt.elements import HASH
+from quorate.node.messages import Contested, ReadAfterPuts, WriteBatch
+from quorate.node.store import Failure, PutRequest, PutResult
 from tests.guarantees.support.clusters import third_of
 from tests.guarantees.support.commands import adding, always_writable, shown
 from tests.guarantees.support.links import SlowLinks

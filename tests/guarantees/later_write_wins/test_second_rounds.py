@@ -9,21 +9,21 @@ from typing import Any
 
 import pytest
 
-from quorate.core.causality.cell_writes import CellWrite
-from quorate.core.causality.dotted_version_vectors import (
+from quorate.base.limits import ENDED_MAX, READ_OPERATIONS_MIN
+from quorate.dynamo.versions.dotted_version_vectors import (
     latest_of,
     live_siblings,
     name_of_operation,
     resolve_last_write_wins,
     sync,
 )
-from quorate.core.causality.missed_writes import FirstEvent, replies_of
-from quorate.core.causality.write_rules import Rules
-from quorate.core.cells import value_cells
-from quorate.core.changes import ASSIGN, Change
-from quorate.core.limits import ENDED_MAX, READ_OPERATIONS_MIN
-from quorate.core.record import Record, Sibling
-from quorate.core.store import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.versions.record import Record, Sibling
+from quorate.dynamo.versions.write_rules import Rules
+from quorate.node.crdt.changes import ASSIGN, Change
+from quorate.node.crdt.elements import value_cells
+from quorate.node.crdt.missed_writes import FirstEvent, replies_of
+from quorate.node.crdt.writes import CellWrite
+from quorate.node.store import GetRequest, GetResult, PutRequest, PutResult
 from tests.guarantees.support.clusters import configure, record_at
 from tests.guarantees.support.commands import PUTS, always_writable
 from tests.guarantees.support.links import SlowLinks

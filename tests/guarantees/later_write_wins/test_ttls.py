@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from quorate.core.buckets import BucketProperties
-from quorate.core.causality.dotted_version_vectors import live_siblings, with_lifetime
-from quorate.core.messages import Write
-from quorate.core.record import Record, Sibling, encode_record
-from quorate.core.store import GetResult, LifetimeRequest, LifetimeResult, PutRequest, PutResult
-from quorate.core.tombstone_collection import collected
 from quorate.data.session import Session
 from quorate.data.types import counters
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.versions.dotted_version_vectors import live_siblings, with_lifetime
+from quorate.dynamo.versions.record import Record, Sibling, encode_record
+from quorate.node.messages import Write
+from quorate.node.store import GetResult, LifetimeRequest, LifetimeResult, PutRequest, PutResult
+from quorate.node.tombstones.rules import collected
 from tests.guarantees.support.clusters import record_at
 from tests.guarantees.support.commands import always_writable, every_kind
 from tests.planted_bugs import caught

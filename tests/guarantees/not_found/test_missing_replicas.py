@@ -7,9 +7,9 @@ from functools import partial
 
 import pytest
 
-from quorate.core.messages import ForwardGet, HintedRead, Read
-from quorate.core.record import EMPTY_CONTEXT
-from quorate.core.store import Admin, Failure, GetResult, KeysPage, KeysRequest, MembershipChange, PutResult
+from quorate.dynamo.versions.record import EMPTY_CONTEXT
+from quorate.node.messages import ForwardGet, HintedRead, Read
+from quorate.node.store import Admin, Failure, GetResult, KeysPage, KeysRequest, MembershipChange, PutResult
 from quorate.server.runtime.first_connections import awaited_peers, wait_for_peers
 from tests.guarantees.support.clusters import configure
 from tests.guarantees.support.commands import always_writable

@@ -6,11 +6,11 @@ from functools import partial
 
 import pytest
 
-from quorate.core.errors import StorageError
-from quorate.core.messages import ForwardPut, ForwardReply
-from quorate.core.store import Failure, GetRequest, GetResult, LifetimeRequest, PutRequest, PutResult
+from quorate.base.errors import StorageError
 from quorate.data.session import Session as DataSession
-from quorate.node.registers.lifetimes import change_register_lifetime
+from quorate.node.consensus.expiry import change_register_lifetime
+from quorate.node.messages import ForwardPut, ForwardReply
+from quorate.node.store import Failure, GetRequest, GetResult, LifetimeRequest, PutRequest, PutResult
 from tests.planted_bugs import caught
 from tests.unit.redis_cluster import TaggedCluster
 from tests.unit.resp_session import Session, command

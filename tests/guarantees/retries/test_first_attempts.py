@@ -12,12 +12,12 @@ import quorate.aio
 from quorate.cli.connections.link import Link
 from quorate.client.wire.commands import cluster_command, delete_command, operation_id, put_command
 from quorate.client.wire.protocol import Command
-from quorate.core.causality import retries
-from quorate.core.causality.context import decode_context
-from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins, sync
-from quorate.core.messages import Contested, HoldsAsk, Message, Write
-from quorate.core.record import EMPTY_CONTEXT, Record, decode_record
-from quorate.core.store import Failure, LifetimeRequest, PutRequest, PutResult
+from quorate.dynamo.versions.context import decode_context
+from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, decode_record
+from quorate.node.messages import Contested, HoldsAsk, Message, Write
+from quorate.node.retries import retention
+from quorate.node.store import Failure, LifetimeRequest, PutRequest, PutResult
 from tests.conftest import PATIENT_TIMEOUT_MS
 from tests.conftest import Cluster as RealCluster
 from tests.guarantees.support.clusters import Client, configure, isolate, record_at
@@ -244,12 +244,12 @@ def test_the_list_is_short_again_once_all_attempts_have_arrived(line: str) -> No
     assert listed(cluster) > CLIENTS
     cluster.pass_time_in_touch()
     cluster.call(cluster.second, line)
-    assert listed(cluster) < retries.SHORT_LIST_MAX
+    assert listed(cluster) < retention.SHORT_LIST_MAX
 
 
 @pytest.mark.sources
 def test_a_full_key_refuses_retries_and_accepts_other_writes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(retries, "RETRIES_MAX", CLIENTS)
+    monkeypatch.setattr(retention, "RETRIES_MAX", CLIENTS)
     cluster = after_a_failure(clients=CLIENTS - 1)
     refused = retry(cluster, CLIENTS)
     assert isinstance(refused, Failure) and refused.kind == "unknown"

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core.causality.beaten import is_beaten
-from quorate.core.record import Sibling, decode_record
-from quorate.core.store import Failure, PutRequest, PutResult
-from quorate.core.tombstone_collection import collected
+from quorate.dynamo.versions.last_write_wins import is_beaten
+from quorate.dynamo.versions.record import Sibling, decode_record
+from quorate.node.store import Failure, PutRequest, PutResult
+from quorate.node.tombstones.rules import collected
 from tests.guarantees.support.clusters import isolate, record_at, third_of
 from tests.guarantees.support.commands import read_token, values_after_return
 from tests.unit.redis_cluster import TaggedCluster, on_numbered_key

@@ -13,6 +13,7 @@ from typing import Any, cast
 
 import pytest
 
+from quorate.base.errors import CallerError
 from quorate.cli.common import retry
 from quorate.cli.common.retry import Patience
 from quorate.cli.import_export import importer
@@ -21,12 +22,11 @@ from quorate.cli.import_export.exporter import Exporter, lines_in_parts
 from quorate.cli.import_export.importer import Importer
 from quorate.cli.import_export.journal import Journal, Progress, fingerprint
 from quorate.cli.import_export.rows import JsonRows
-from quorate.core.buckets import BucketProperties
-from quorate.core.cells import HASH, SET
-from quorate.core.errors import CallerError
-from quorate.core.record import EMPTY_CONTEXT, Context
-from quorate.core.store import GetResult, PutResult
 from quorate.data.typed_values import MEDIA_TYPES
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
+from quorate.node.crdt.elements import HASH, SET
+from quorate.node.store import GetResult, PutResult
 from tests.guarantees.support.clusters import configure, session_at
 from tests.guarantees.support.commands import always_writable, every_kind
 from tests.guarantees.support.importing import Calls, ImportCluster, Killed, access_with, import_file, in_parts, sink_of

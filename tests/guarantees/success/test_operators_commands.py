@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from quorate.core.buckets import DEFAULTS
-from quorate.core.ring.transition import Stage
-from quorate.core.store import Admin, Failure, MembershipChange, PutResult
-from quorate.node.ring.obstacles import CONNECTING_MS
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.transition import Stage
+from quorate.node.membership.plans.obstacles import CONNECTING_MS
+from quorate.node.store import Admin, Failure, MembershipChange, PutResult
 from tests.guarantees.support.clusters import add_members
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 

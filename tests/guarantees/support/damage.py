@@ -18,8 +18,8 @@ from pathlib import Path
 from quorate.adapters.storage.high_water_mark import high_water_mark_file
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.shutdown_marker import MARKER_NAME
-from quorate.core.errors import DamagedRecord, StartupError
-from quorate.core.ports import OpenReport, Space
+from quorate.base.errors import DamagedRecord, StartupError
+from quorate.base.ports import OpenReport, Space
 
 EVERY_OFFSET = bool(os.environ.get("QUORATE_EVERY_OFFSET"))
 
@@ -98,7 +98,7 @@ STORE = f"""
 import os, signal, sys
 from pathlib import Path
 from quorate.adapters.storage.rocksdb import RocksDbEngine
-from quorate.core.ports import Space
+from quorate.base.ports import Space
 
 def live(incarnation):
     engine = RocksDbEngine(Path(sys.argv[1]), lambda callback: None)

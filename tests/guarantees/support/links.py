@@ -8,24 +8,24 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from quorate.core.buckets import default_properties
-from quorate.core.membership import ring_consensus
-from quorate.core.messages import Message
+from quorate.dynamo.ring.buckets import default_properties
+from quorate.node.membership.paxos import protocol
+from quorate.node.messages import Message
 from tests.guarantees.support.clusters import session_at
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import TaggedCluster
 from tests.unit.resp_session import Session, command
 
 ABOUT_RINGS = (
-    ring_consensus.Prepare,
-    ring_consensus.Accept,
-    ring_consensus.Promise,
-    ring_consensus.Assent,
-    ring_consensus.Refusal,
-    ring_consensus.Announcement,
-    ring_consensus.RecoveryQuestion,
-    ring_consensus.RecoveryAnswer,
-    ring_consensus.RingAsk,
+    protocol.Prepare,
+    protocol.Accept,
+    protocol.Promise,
+    protocol.Assent,
+    protocol.Refusal,
+    protocol.Announcement,
+    protocol.RecoveryQuestion,
+    protocol.RecoveryAnswer,
+    protocol.RingAsk,
 )
 """All that brings a ring. Gossip only says that there is a newer one."""
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from quorate.core.ports import Space
-from quorate.core.store import NO_REMEDY, Failure, Remedy
-from quorate.node.transactions.own_marks import FORGET_AFTER_MS
+from quorate.base.ports import Space
+from quorate.node.store import NO_REMEDY, Failure, Remedy
+from quorate.node.transactions.commit_records import FORGET_AFTER_MS
 from tests.unit.cluster_client import server_of
 from tests.unit.filling_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster

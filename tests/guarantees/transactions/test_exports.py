@@ -12,13 +12,17 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
+from quorate.base.limits import BACKUP_PAUSE_LEASE_MS
+from quorate.base.read_only import Cause
 from quorate.cli.connections import bulk_client
 from quorate.cli.import_export import whole_export
 from quorate.cli.import_export.commands import export_command
 from quorate.client.wire.protocol import Command
-from quorate.core.limits import BACKUP_PAUSE_LEASE_MS
-from quorate.core.messages import RegisterAccept, SnapshotStep
-from quorate.core.snapshots import (
+from quorate.node.messages import RegisterAccept, SnapshotStep
+from quorate.node.store import Admin, MembershipChange
+from quorate.node.transactions.commit_records import FORGET_AFTER_MS
+from quorate.node.transactions.protocol import APPLY, COMMIT
+from quorate.node.transactions.snapshots import (
     PIN,
     RESUME,
     SNAPSHOT_LEASE_MS,
@@ -26,10 +30,6 @@ from quorate.core.snapshots import (
     SNAPSHOTS_MAX,
     SNAPSHOTS_PER_BUCKET_MAX,
 )
-from quorate.core.store import Admin, MembershipChange
-from quorate.core.transactions import APPLY, COMMIT
-from quorate.node.fence import Cause
-from quorate.node.transactions.own_marks import FORGET_AFTER_MS
 from tests.unit.resp_session import Session
 from tests.unit.transaction_cluster import Client, TransactionCluster
 

@@ -10,15 +10,15 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from quorate.base.keyspace import ALL_BUCKETS, canonical_name, slot_of_name
+from quorate.base.ports import Space
 from quorate.cli.inspection.problems import problems_of
 from quorate.cli.recovery.partial_restore import with_trace
-from quorate.core.buckets import DEFAULTS
-from quorate.core.keyspace import ALL_BUCKETS, canonical_name, slot_of_name
-from quorate.core.ports import Space
-from quorate.core.store import Admin, BucketGenerationStep, Failure, MembershipChange
+from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.node.node import Node
-from quorate.node.storage.emptied_note import EMPTIED_KEY
-from quorate.node.storage.traced_buckets import TRACES_KEY
+from quorate.node.store import Admin, BucketGenerationStep, Failure, MembershipChange
+from quorate.node.transactions.emptied_note import EMPTIED_KEY
+from quorate.node.transactions.traced_buckets import TRACES_KEY
 from tests.guarantees.support.transfers import ACCEPT, EU, TransferCluster, named
 from tests.unit import small_cluster
 from tests.unit.filling_cluster import set_bucket

@@ -8,12 +8,12 @@ from collections.abc import Sequence
 import pytest
 from msgspec.structs import replace
 
-from quorate.core.buckets import DEFAULTS
-from quorate.core.keyspace import split_storage_key
-from quorate.core.ports import Space
-from quorate.core.registers import pending_in
-from quorate.core.store import NO_REMEDY, Admin, MembershipChange, Remedy
-from quorate.node.storage import traced_buckets
+from quorate.base.keyspace import split_storage_key
+from quorate.base.ports import Space
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.node.consensus.registers import pending_in
+from quorate.node.store import NO_REMEDY, Admin, MembershipChange, Remedy
+from quorate.node.transactions import traced_buckets
 from tests.guarantees.support.transfers import ACCEPT, EU, TransferCluster, named
 from tests.unit.filling_cluster import set_bucket
 from tests.unit.register_cluster import cut_off, lose

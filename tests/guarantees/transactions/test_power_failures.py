@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from quorate.core.envelope import unpack
-from quorate.core.keyspace import split_name
-from quorate.core.record_types import Pending
-from quorate.core.registers import pending_in
-from quorate.core.store import PutRequest
-from quorate.core.transactions import APPLY, COMMIT
-from quorate.node.transactions.own_marks import FORGET_AFTER_MS
+from quorate.base.keyspace import split_name
+from quorate.dynamo.versions.record_types import Pending
+from quorate.node.consensus.registers import pending_in
+from quorate.node.store import PutRequest
+from quorate.node.transactions.commit_records import FORGET_AFTER_MS
+from quorate.node.transactions.protocol import APPLY, COMMIT
+from quorate.storage.envelope import unpack
 from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.run import quiet_logs
 from quorate_testing.sim.transactions.dialogue import Answer, Dialogue, Words

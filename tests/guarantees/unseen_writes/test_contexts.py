@@ -8,26 +8,27 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from quorate.core import seen
-from quorate.core.causality.actor import make_actor
-from quorate.core.causality.context import decode_context, encode_context
-from quorate.core.causality.dotted_version_vectors import (
+from quorate.base.keyspace import storage_key
+from quorate.base.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX, ENDED_MAX, SIBLINGS_MAX
+from quorate.base.ranges import COUNT_MAX
+from quorate.dynamo.quorum.get_operation import result_of
+from quorate.dynamo.ring.transition import Stage
+from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.context import decode_context, encode_context
+from quorate.dynamo.versions.dotted_version_vectors import (
     client_context,
     context_of,
     sync,
     update,
     without_unseen_rounds,
 )
-from quorate.core.causality.version_vectors import BLOCK, end_of_block
-from quorate.core.cells import COUNTER
-from quorate.core.keyspace import storage_key
-from quorate.core.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX, ENDED_MAX, SIBLINGS_MAX
-from quorate.core.messages import Contested, ForwardPut, ForwardReply, Write
-from quorate.core.ranges import COUNT_MAX
-from quorate.core.record import EMPTY_CONTEXT, VALUE, Context, Record, Sibling, decode_record, encode_record
-from quorate.core.record_types import Mark
-from quorate.core.ring.transition import Stage
-from quorate.core.store import (
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, Context, Record, Sibling, decode_record, encode_record
+from quorate.dynamo.versions.record_types import Mark
+from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
+from quorate.node.crdt import seen
+from quorate.node.crdt.elements import COUNTER
+from quorate.node.messages import Contested, ForwardPut, ForwardReply, Write
+from quorate.node.store import (
     Admin,
     Failure,
     GetResult,
@@ -37,7 +38,6 @@ from quorate.core.store import (
     PutResult,
     written_context,
 )
-from quorate.node.serving.get_operation import result_of
 from tests.guarantees.support.clusters import configure
 from tests.guarantees.support.links import HoldingCluster
 from tests.guarantees.support.traffic import SlowNetwork

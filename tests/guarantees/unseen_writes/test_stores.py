@@ -8,14 +8,14 @@ from typing import Any, cast
 import pytest
 
 from quorate.api.resp.server import RespServer
-from quorate.core import rescoring
-from quorate.core.changes import IF_GREATER, RESCORE, Change, are_possible
-from quorate.core.pages.adoption import is_builder
-from quorate.core.store import PutRequest
 from quorate.data.database import Database
 from quorate.data.session import Session
 from quorate.data.types import in_place
-from quorate.node.serving import claims
+from quorate.node.crdt import rescoring
+from quorate.node.crdt.changes import IF_GREATER, RESCORE, Change, are_possible
+from quorate.node.leases import move_locks
+from quorate.node.pages.adoption import is_builder
+from quorate.node.store import PutRequest
 from tests.guarantees.support.clusters import session_at
 from tests.guarantees.support.commands import always_writable
 from tests.guarantees.support.links import NearRegions
@@ -136,7 +136,7 @@ class Stalled:
         return getattr(self._node, name)
 
     def put(self, request: PutRequest, reply: Any) -> None:
-        if self._held or claims.is_claim(request):
+        if self._held or move_locks.is_claim(request):
             self._node.put(request, reply)
         else:
             self._held += [request, reply]
@@ -183,7 +183,7 @@ def test_a_store_keeps_its_claim_during_its_write() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     store = Stalled(cluster, "ZDIFFSTORE @ 2 @ @d")
-    cluster.world.run(claims.HOLD_MS)
+    cluster.world.run(move_locks.HOLD_MS)
     cluster.world.at(1, store.resume)
     (other,) = race(cluster, (3, cluster.first, on_numbered_key(0, "ZUNIONSTORE @ 1 @ WEIGHTS 0.5")))
     assert (store.reply(), other, held(cluster, cluster.first, 0)) == (1, 1, "k=10")

@@ -14,7 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from quorate.adapters.metrics.facts import Facts
 from quorate.adapters.metrics.registry import Metrics
 from quorate.adapters.metrics.series import SERIES
-from quorate.core.measures import BUCKETS, LatencyHistogram, Measures
+from quorate.base.measures import BUCKETS, LatencyHistogram, Measures
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
 PROCESS_SERIES = ("process_", "python_gc_")

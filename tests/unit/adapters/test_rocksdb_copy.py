@@ -14,9 +14,9 @@ import pytest
 from quorate.adapters.storage import rocksdb_copy
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.snapshot import Snapshot
-from quorate.core.errors import StorageError
-from quorate.core.limits import MIB
-from quorate.core.ports import Space
+from quorate.base.errors import StorageError
+from quorate.base.limits import MIB
+from quorate.base.ports import Space
 
 ROWS_PER_BATCH = 20
 PAUSE_S = 0.001

@@ -20,8 +20,8 @@ from quorate.adapters.storage import shutdown_marker as marker_module
 from quorate.adapters.storage.high_water_mark import high_water_mark_file, read_high_water_mark
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.shutdown_marker import read_marker
-from quorate.core.errors import StorageError
-from quorate.core.ports import OpenReport, Space, Witness
+from quorate.base.errors import StorageError
+from quorate.base.ports import OpenReport, Space, Witness
 from tests.live_copies import copy_at_rest
 
 END = b"\xff" * 64
@@ -30,7 +30,7 @@ WRITER = f"""
 import os, signal, sys
 from pathlib import Path
 from quorate.adapters.storage.rocksdb import RocksDbEngine
-from quorate.core.ports import Space
+from quorate.base.ports import Space
 engine = RocksDbEngine(Path(sys.argv[1]), lambda callback: None)
 for number in range({BATCHES}):
     engine.write([(space, b"%03d" % number, b"v" * 100) for space in Space])

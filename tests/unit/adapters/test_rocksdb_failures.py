@@ -16,8 +16,8 @@ from rocksdict import Rdict, WriteBatch
 
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.shutdown_marker import MARKER_NAME, read_marker
-from quorate.core.errors import DamagedRecord, StartupError, StorageError
-from quorate.core.ports import OpenReport, Space
+from quorate.base.errors import DamagedRecord, StartupError, StorageError
+from quorate.base.ports import OpenReport, Space
 
 END = b"\xff" * 64
 

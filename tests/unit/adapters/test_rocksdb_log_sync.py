@@ -10,7 +10,7 @@ import pytest
 
 from quorate.adapters.storage import log_sync
 from quorate.adapters.storage.log_sync import LogSyncer
-from quorate.core.errors import StorageError
+from quorate.base.errors import StorageError
 
 BROKEN = StorageError("EIO")
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from quorate.adapters.storage.shutdown_marker import MARKER_NAME, Marker, read_marker, write_marker
-from quorate.core.ports import Witness
+from quorate.base.ports import Witness
 
 OPEN = Marker("open", incarnation=2, before=1, sequence=7, suspect=False)
 CLOSED = Marker("closed", incarnation=3, before=2, sequence=12, suspect=True, witness=Witness.SILENT)

@@ -12,8 +12,8 @@ import pytest
 
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME
-from quorate.core.limits import KIB, MIB
-from quorate.core.ports import Space
+from quorate.base.limits import KIB, MIB
+from quorate.base.ports import Space
 
 KEYS = 100_000
 READS = 200

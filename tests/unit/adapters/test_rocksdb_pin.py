@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from quorate.adapters.storage.rocksdb import RocksDbEngine
-from quorate.core.errors import Overloaded
-from quorate.core.limits import KIB, MIB
-from quorate.core.ports import Space
+from quorate.base.errors import Overloaded
+from quorate.base.limits import KIB, MIB
+from quorate.base.ports import Space
 
 
 def test_no_pin_begins_while_earlier_ones_hold_too_much(tmp_path: Path) -> None:

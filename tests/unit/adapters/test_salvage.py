@@ -17,8 +17,8 @@ from quorate.adapters.storage.lost_writes import LOST_WRITES_NAME
 from quorate.adapters.storage.readable import END
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.salvage import kept_gaps, prepare, refuse_cutting_log, salvage
-from quorate.core.errors import DamagedBlock, DamagedStore, StorageError
-from quorate.core.ports import Space, Witness
+from quorate.base.errors import DamagedBlock, DamagedStore, StorageError
+from quorate.base.ports import Space, Witness
 from tests.guarantees.support.damage import quick_folder
 from tests.live_copies import copy_at_rest
 from tests.unit.adapters.damaged_files import harm

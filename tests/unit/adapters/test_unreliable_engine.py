@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.errors import StorageError
-from quorate.core.ports import OpenReport, Space, Witness
+from quorate.base.errors import StorageError
+from quorate.base.ports import OpenReport, Space, Witness
 from tests.sampling import examples
 from tests.unreliable_engine import INPUT_OUTPUT_ERROR, NO_SPACE, UnreliableEngine
 

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from quorate.base.options import NodeOptions
 from quorate.cli.main import run
-from quorate.core.buckets import DEFAULTS
-from quorate.core.ring.lost import removal
-from quorate.core.ring.transition import Stage
-from quorate.core.store import Admin, Failure, MembershipChange
-from quorate.node.options import NodeOptions
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.transition import Stage
+from quorate.node.membership.plans.lost import removal
 from quorate.node.reports.inspection import AWAY_MS
+from quorate.node.store import Admin, Failure, MembershipChange
 from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, deleted
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import member

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from quorate.api.resp import replies
+from quorate.base.errors import CallerError, OutcomeUnknown, Overloaded, PeerError, Unavailable
 from quorate.cli import exit_codes
 from quorate.cli.connections.link import Link, reply_error
 from quorate.cli.main import COMMANDS, run
-from quorate.core.errors import CallerError, OutcomeUnknown, Overloaded, PeerError, Unavailable
 from tests.unit.cli.scripted_node import Script, ScriptedNode
 
 

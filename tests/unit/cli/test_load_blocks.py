@@ -10,12 +10,12 @@ from typing import Any
 import msgspec
 import pytest
 
+from quorate.base.errors import CallerError
 from quorate.cli.common.retry import Patience
 from quorate.cli.data.load_blocks import LoadBlocks
 from quorate.cli.import_export.export_format import Value
 from quorate.cli.import_export.rows import Row
 from quorate.client.wire.protocol import Command
-from quorate.core.errors import CallerError
 from tests.unit.bucket_commands import done, step
 from tests.unit.cluster_client import call, session_of
 from tests.unit.membership_cluster import MembershipCluster

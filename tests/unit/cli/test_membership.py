@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
+from quorate.base.errors import Unavailable
 from quorate.cli.common import confirmation
 from quorate.cli.connections import cluster_link
 from quorate.cli.main import run
 from quorate.cli.membership import changes
-from quorate.core.errors import Unavailable
 from tests.free_ports import held_port
 from tests.unit.cli.scripted_cluster import CLUSTER_ID, JOIN, Cluster, bulk, call, steady, under_way
 

@@ -7,8 +7,8 @@ import socket
 import pytest
 
 import quorate
+from quorate.base.errors import CallerError
 from quorate.cli.main import run
-from quorate.core.errors import CallerError
 from tests.unit.resp_session import Session
 
 SECRET = "hunter2"

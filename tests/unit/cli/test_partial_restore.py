@@ -10,14 +10,14 @@ from typing import Any
 import msgspec
 import pytest
 
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import storage_key
+from quorate.base.options import NodeOptions
 from quorate.cli.recovery import restore
 from quorate.cli.recovery.merged_buckets import LeftOut, Sources, check_deletes_are_known, check_no_bucket_returns
 from quorate.cli.recovery.partial_restore import PartialRestore
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import storage_key
-from quorate.core.record import Record, Sibling, encode_record
-from quorate.core.transaction_traces import ANY, WRITTEN
-from quorate.node.options import NodeOptions
+from quorate.dynamo.versions.record import Record, Sibling, encode_record
+from quorate.node.transactions.traces import ANY, WRITTEN
 from quorate.server.backups.parts import Backup, Part
 from quorate.server.backups.verification import BUCKETS_LISTED_MAX
 from tests.unit.filling_cluster import set_bucket

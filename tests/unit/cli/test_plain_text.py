@@ -8,11 +8,11 @@ import subprocess
 
 import pytest
 
+from quorate.base.plain_text import operands, printable_json
+from quorate.base.saved_text import saved_text
 from quorate.cli.main import run
 from quorate.cli.output.tables import show_document, show_line, show_table, table_of
-from quorate.core.buckets import needs_serialised
-from quorate.core.plain_text import operands, printable_json
-from quorate.core.saved_text import saved_text
+from quorate.dynamo.ring.buckets import needs_serialised
 
 NAMES = ["a b;c", "it's", "$HOME", "[/red]", ":smile:", "\x1b[2J", "\x9b1m", "a\nb", "\u202eabc", "\udcff", "zoë"]
 

@@ -12,7 +12,7 @@ from quorate.cli.inspection.ring import print_ring
 from quorate.cli.inspection.staleness import print_staleness
 from quorate.cli.inspection.status import print_replicas
 from quorate.cli.output.regions import column, print_regions, regions_behind
-from quorate.core.buckets import BucketProperties, BucketSettings
+from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings
 from tests.unit.cli.scripted_cluster import Cluster, call, cluster
 
 __all__ = ["cluster"]

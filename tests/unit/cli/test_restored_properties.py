@@ -8,11 +8,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from quorate.base.errors import CallerError
 from quorate.cli.connections import cluster_link
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.recovery.restored_properties import restore_properties, set_after_swap
-from quorate.core.buckets import BucketSettings, BucketTable
-from quorate.core.errors import CallerError
+from quorate.dynamo.ring.buckets import BucketSettings, BucketTable
 from tests.unit.cli.scripted_cluster import bulk
 from tests.unit.cli.scripted_node import ScriptedNode
 

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from quorate.base.errors import StartupError
+from quorate.base.limits import WORKERS_MAX
 from quorate.cli.nodes.local_cluster import plan_cluster
 from quorate.cli.nodes.worker_host import WorkerHost, has_workers
-from quorate.core.errors import StartupError
-from quorate.core.limits import WORKERS_MAX
 from quorate.server.cluster.cluster_file import mark_served, read_cluster_file, write_cluster_file
 from quorate.server.cluster.identity import establish, identify
 from quorate.server.configuration import NodeConfiguration, load_configuration

@@ -7,7 +7,7 @@ from typing import Any
 
 from quorate.client.connections.streams import Connection, StreamNode, Traffic
 from quorate.client.policy.routing import Node, Router
-from quorate.core.ring.ring import Member, Ring
+from quorate.dynamo.ring.ring import Member, Ring
 
 
 def ring_of(numbers: list[int], version: int = 1, partitions: int = 16, cluster_id: str = "c" * 32) -> Ring:

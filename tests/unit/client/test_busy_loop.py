@@ -6,10 +6,10 @@ from time import sleep
 import pytest
 
 import quorate.aio
+from quorate.base.limits import ATTEMPT_TIMEOUT_MIN_MS, CALLS_IN_FLIGHT_MAX
 from quorate.client.connections import streams
 from quorate.client.connections.streams import Traffic
 from quorate.client.wire.commands import ping_command, put_command
-from quorate.core.limits import ATTEMPT_TIMEOUT_MIN_MS, CALLS_IN_FLIGHT_MAX
 from tests.unit.client.examples import connection_of, turn
 from tests.unit.client_fakes import FakeCluster, options
 

@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
+from quorate.base.limits import CALL_WAITING_MAX_MS
 from quorate.client.connections import call_queue as module
 from quorate.client.connections.call_queue import CLOSED, FULL, CallQueue
-from quorate.core.limits import CALL_WAITING_MAX_MS
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from quorate.core.errors import ConditionNotMet, OutcomeUnknown
+from quorate.base.errors import ConditionNotMet, OutcomeUnknown
 from tests.unit.client_fakes import CLOSE, FakeCluster, got, options
 from tests.unit.client_flavours import connected
 

@@ -6,11 +6,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from quorate.base.limits import ATTEMPT_TIMEOUT_MIN_MS, PROBE_TIMEOUT_MS, REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.client.calls import asynchronous as asynchronous_calls
 from quorate.client.connections import streams
 from quorate.client.policy.routing import FAR_MS, Node, Router
 from quorate.client.wire.commands import put_command
-from quorate.core.limits import ATTEMPT_TIMEOUT_MIN_MS, PROBE_TIMEOUT_MS, REQUEST_TIMEOUT_DEFAULT_MS
 from tests.long_lines import LongLines
 from tests.unit.client.examples import ring_of, router_of
 from tests.unit.client_fakes import HANG, FakeCluster, FakeNode, Script, options

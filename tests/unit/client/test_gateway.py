@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
+from quorate.base.limits import RECONNECT_DELAY_MAX_MS
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.protocol import AttemptFailure, FailureKind
-from quorate.core.limits import RECONNECT_DELAY_MAX_MS
 from tests.unit.client.examples import ring_of
 from tests.unit.client_fakes import HANG, FakeCluster
 from tests.unit.client_flavours import PATIENT_MS, connected

@@ -8,10 +8,10 @@ from typing import Any
 import hiredis
 import pytest
 
+from quorate.base.errors import Unavailable
 from quorate.client.connections import opening, sockets
 from quorate.client.connections.handshake import Handshake
 from quorate.client.wire.protocol import AttemptFailure, FailureKind
-from quorate.core.errors import Unavailable
 from tests.unit.client_fakes import CLUSTER_ID, HANG, FakeCluster, FakeNode
 from tests.unit.client_flavours import PATIENT_MS, connected
 

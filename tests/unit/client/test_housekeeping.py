@@ -6,13 +6,13 @@ import hiredis
 import msgspec
 import pytest
 
+from quorate.base.errors import CallerError, Unavailable
+from quorate.base.limits import RING_POLL_INTERVAL_MS
 from quorate.client.policy.housekeeping import Timetable, learn_ring, replicas_of_buckets
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind
-from quorate.core.errors import CallerError, Unavailable
-from quorate.core.limits import RING_POLL_INTERVAL_MS
-from quorate.core.ring.ring import Member, Ring
-from quorate.core.ring.transition import Side, begin, next_stage, staged
+from quorate.dynamo.ring.ring import Member, Ring
+from quorate.dynamo.ring.transition import Side, begin, next_stage, staged
 
 REFUSED = AttemptFailure(FailureKind.NOT_SENT, "refused")
 

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
+from quorate.base.errors import ConditionNotMet, LockNotHeld, OutcomeUnknown, Unavailable
 from quorate.client.policy.leases import Lease
 from quorate.client.synchronous_locks import Lock
 from quorate.client.values import Got
-from quorate.core.causality.context import encode_context
-from quorate.core.errors import ConditionNotMet, LockNotHeld, OutcomeUnknown, Unavailable
-from quorate.core.record import Context
+from quorate.dynamo.versions.context import encode_context
+from quorate.dynamo.versions.record import Context
 
 
 class OneKey:

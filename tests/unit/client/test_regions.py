@@ -6,15 +6,15 @@ from typing import Any
 
 import pytest
 
+from quorate.base.errors import CallerError
+from quorate.base.limits import SLOTS
 from quorate.client.policy.regions import Regions
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.commands import bucket_command, get_command, put_command
 from quorate.client.wire.protocol import NO_SLOT
 from quorate.client.wire.ring_reply import Placement
-from quorate.core.errors import CallerError
-from quorate.core.limits import SLOTS
-from quorate.core.ring.claim import claim_regions
-from quorate.core.ring.ring import Member, Ring
+from quorate.dynamo.ring.claim import claim_regions
+from quorate.dynamo.ring.ring import Member, Ring
 from tests.long_lines import LongLines
 from tests.unit.client_fakes import HANG, FakeCluster, FakeNode
 from tests.unit.client_flavours import connected

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from quorate.core.errors import CallerError, OutcomeUnknown
+from quorate.base.errors import CallerError, OutcomeUnknown
 from tests.unit.client_fakes import FakeCluster
 from tests.unit.client_flavours import connected
 

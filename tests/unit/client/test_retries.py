@@ -5,21 +5,21 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.client.policy.pauses import Pauses
-from quorate.client.policy.retries import Operation, RetryBudget
-from quorate.client.policy.routing import Node, Router
-from quorate.client.wire.collection_commands import CounterCommands, SetCommands
-from quorate.client.wire.commands import bucket_command, get_command, put_command, status_command
-from quorate.client.wire.protocol import MAY_BE_DONE, AttemptFailure, Command, FailureKind, Safety
-from quorate.core.errors import CallerError, OutcomeUnknown, Overloaded, QuorateError, Unavailable
-from quorate.core.limits import (
+from quorate.base.errors import CallerError, OutcomeUnknown, Overloaded, QuorateError, Unavailable
+from quorate.base.limits import (
     ATTEMPTS_PER_ROUND_MAX,
     REQUEST_TIMEOUT_MAX_MS,
     RETRY_DELAY_MAX_MS,
     RETRY_TOKENS_MAX,
     RETRY_TOKENS_PER_S,
 )
-from quorate.core.ring.ring import Member, Ring
+from quorate.client.policy.pauses import Pauses
+from quorate.client.policy.retries import Operation, RetryBudget
+from quorate.client.policy.routing import Node, Router
+from quorate.client.wire.collection_commands import CounterCommands, SetCommands
+from quorate.client.wire.commands import bucket_command, get_command, put_command, status_command
+from quorate.client.wire.protocol import MAY_BE_DONE, AttemptFailure, Command, FailureKind, Safety
+from quorate.dynamo.ring.ring import Member, Ring
 from tests.sampling import examples
 
 TIMEOUT_MS = 1_000

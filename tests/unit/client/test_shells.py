@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from quorate.core.errors import CallerError, OutcomeUnknown, Overloaded, PeerError, SiblingsError, Unavailable
-from quorate.core.keyspace import slot_of_name
-from quorate.core.ring.preference import PreferenceLists
+from quorate.base.errors import CallerError, OutcomeUnknown, Overloaded, PeerError, SiblingsError, Unavailable
+from quorate.base.keyspace import slot_of_name
+from quorate.dynamo.ring.preference import PreferenceLists
 from tests.unit.client_fakes import CLOSE, HANG, FakeCluster, FakeNode, array, bulk, got, options
 from tests.unit.client_flavours import PATIENT_MS, connected, unless_stalled
 

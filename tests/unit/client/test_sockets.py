@@ -9,12 +9,12 @@ from time import monotonic
 import pytest
 
 import quorate
+from quorate.base.errors import Unavailable
 from quorate.client.connections import sockets
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.sockets import SocketNode
 from quorate.client.wire.commands import get_command, ping_command
 from quorate.client.wire.protocol import AttemptFailure, FailureKind, Reply
-from quorate.core.errors import Unavailable
 from tests.settled import eventually
 from tests.unit.client_fakes import HANG, FakeCluster
 

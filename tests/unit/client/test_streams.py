@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 
 import quorate.aio
+from quorate.base.errors import CallerError, OutcomeUnknown, QuorateError, Unavailable
+from quorate.base.limits import CALLS_IN_FLIGHT_MAX, CONNECTION_SILENCE_MS, HELD_UP_AFTER_MS, NODE_SILENT_AFTER_MS
 from quorate.client.calls import asynchronous as asynchronous_calls
 from quorate.client.calls.asynchronous import Session
 from quorate.client.connections import streams
@@ -14,13 +16,6 @@ from quorate.client.connections.streams import Connection, StreamNode, Traffic
 from quorate.client.policy.routing import Router
 from quorate.client.wire.commands import ping_command
 from quorate.client.wire.protocol import FailureKind
-from quorate.core.errors import CallerError, OutcomeUnknown, QuorateError, Unavailable
-from quorate.core.limits import (
-    CALLS_IN_FLIGHT_MAX,
-    CONNECTION_SILENCE_MS,
-    HELD_UP_AFTER_MS,
-    NODE_SILENT_AFTER_MS,
-)
 from tests.unit.client.examples import FakeTransport, connection_of, turn
 from tests.unit.client_fakes import HANG, FakeCluster
 

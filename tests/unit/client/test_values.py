@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorate.base.errors import CallerError, PeerError, SiblingsError
 from quorate.client.values import Got, decode_value, encode_value, got_of_reply, merged_value
-from quorate.core.errors import CallerError, PeerError, SiblingsError
 from tests.sampling import examples
 
 json_values = st.recursive(

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
+from quorate.base.errors import CallerError, Overloaded
+from quorate.base.limits import LOGIN_PATIENCE_MS
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Link, PasswordRefused
 from quorate.client.connections.sockets import Connection
-from quorate.core.errors import CallerError, Overloaded
-from quorate.core.limits import LOGIN_PATIENCE_MS
 from tests.unit.client_fakes import HANG, FakeCluster, FakeNode, bulk
 from tests.unit.client_flavours import connected
 

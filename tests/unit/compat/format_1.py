@@ -11,12 +11,12 @@ import xxhash
 
 from quorate.adapters.storage.high_water_mark import high_water_mark_file
 from quorate.adapters.storage.rocksdb import RocksDbEngine
-from quorate.core.envelope import digest_of, pack
-from quorate.core.hints import hint_key
-from quorate.core.keyspace import slot_of_name, storage_key
-from quorate.core.ports import Space
-from quorate.node.storage.documents import sealed
+from quorate.base.keyspace import slot_of_name, storage_key
+from quorate.base.ports import Space
+from quorate.dynamo.hints.hint import hint_key
 from quorate.server.directory.json_files import write_document
+from quorate.storage.documents import sealed
+from quorate.storage.envelope import digest_of, pack
 
 encode = msgspec.msgpack.encode
 

@@ -11,21 +11,29 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from quorate.base.errors import NewerFormat
 from quorate.cli.import_export.export_format import Value, marked, write_line
 from quorate.cli.import_export.journal import Journal, Progress, fingerprint, fingerprint_of_format_1
 from quorate.cli.import_export.rows import open_rows
 from quorate.compat.format_1.records import converted_record
 from quorate.compat.format_1.ring import converted_ring, founding_ring
-from quorate.core.causality.actor import epoch_of, first_epoch, member_of
-from quorate.core.causality.context import decode_context, encode_context
-from quorate.core.causality.dotted_version_vectors import context_after, context_of, sync, update
-from quorate.core.errors import NewerFormat
-from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.record import TOMBSTONE, VALUE, Record, check, decode_record, encode_record, refuse_contradictions
-from quorate.core.record_types import NO_BALLOT
-from quorate.core.registers import decode_register, encode_register
-from quorate.core.ring.metadata import of_value
-from quorate.core.ring.ring import Ring
+from quorate.dynamo.ring.metadata import of_value
+from quorate.dynamo.ring.ring import Ring
+from quorate.dynamo.versions.actor import epoch_of, first_epoch, member_of
+from quorate.dynamo.versions.context import decode_context, encode_context
+from quorate.dynamo.versions.dotted_version_vectors import context_after, context_of, sync, update
+from quorate.dynamo.versions.record import (
+    TOMBSTONE,
+    VALUE,
+    Record,
+    check,
+    decode_record,
+    encode_record,
+    refuse_contradictions,
+)
+from quorate.dynamo.versions.record_types import NO_BALLOT
+from quorate.node.consensus.registers import decode_register, encode_register
+from quorate.node.membership.paxos.protocol import RingValue
 from quorate.server.configuration import decode_secret
 from quorate.server.directory.json_files import write_document
 from tests.unit.compat import format_1

@@ -6,20 +6,20 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from quorate.base.errors import PeerError
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
+from quorate.base.ports import Space
 from quorate.compat.rings import first_ring, migrated_ring, misread_buckets
-from quorate.core.buckets import DEFAULTS, BucketTable
-from quorate.core.errors import PeerError
-from quorate.core.feature_level import FEATURE_LEVEL_MIN
-from quorate.core.membership.ring_consensus import Accepted, Ballot, RingValue
-from quorate.core.membership.ring_ledger import LedgerState
-from quorate.core.ports import Space
-from quorate.core.ring.create import create_ring
-from quorate.core.ring.metadata import ClusterMetadata, following, of_value, to_value
-from quorate.core.ring.transition import Stage, begin, next_stage, side_of, staged
-from quorate.core.store import Admin, GetResult, MembershipChange, PutResult
-from quorate.core.transaction_traces import ANY, Traces
-from quorate.node.ring.keeper import FILLED_KEY, LEDGER_KEY
-from quorate.node.storage.documents import opened, sealed
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
+from quorate.dynamo.ring.create import create_ring
+from quorate.dynamo.ring.metadata import ClusterMetadata, following, of_value, to_value
+from quorate.dynamo.ring.transition import Stage, begin, next_stage, side_of, staged
+from quorate.node.membership.current_ring import FILLED_KEY, LEDGER_KEY
+from quorate.node.membership.paxos.ledger import LedgerState
+from quorate.node.membership.paxos.protocol import Accepted, Ballot, RingValue
+from quorate.node.store import Admin, GetResult, MembershipChange, PutResult
+from quorate.node.transactions.traces import ANY, Traces
+from quorate.storage.documents import opened, sealed
 from tests.unit.compat import format_1
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import member

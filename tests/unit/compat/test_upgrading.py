@@ -19,30 +19,28 @@ from quorate.adapters.storage.shutdown_marker import read_marker
 from quorate.adapters.storage.snapshot import Snapshot
 from quorate.adapters.transport.candidate_proof import public_key
 from quorate.adapters.transport.tls import make_tls
+from quorate.base.errors import NewerFormat, StartupError
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, UPGRADE_ADVICE
+from quorate.base.keyspace import canonical_name, slot_of_name, split_storage_key
+from quorate.base.ports import Space, Witness
 from quorate.cli.nodes.local_cluster import plan_cluster
 from quorate.cli.nodes.worker_host import run_host
 from quorate.compat.format_1 import store as old_store
 from quorate.compat.startup import upgrading
 from quorate.compat.startup.old_peers import levels_at
-from quorate.core.buckets import BucketTable
-from quorate.core.envelope import unpack
-from quorate.core.errors import NewerFormat, StartupError
-from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, UPGRADE_ADVICE
-from quorate.core.hints import split_hint_key, unpack_hint
-from quorate.core.keyspace import canonical_name, slot_of_name, split_storage_key
-from quorate.core.membership.ring_ledger import LedgerState
-from quorate.core.ports import Space, Witness
-from quorate.core.record import decode_record
-from quorate.core.ring.create import create_ring
-from quorate.core.ring.joint import JointPlacements
-from quorate.core.ring.metadata import ClusterMetadata, of_value, to_value
-from quorate.core.ring.ring import Member
-from quorate.core.ring.secrets import id_of_key
-from quorate.core.ring.transition import begin, next_stage, side_of, staged
-from quorate.core.tombstone_collection_stamps import CollectionStamps
-from quorate.node.ring.gossip import GENERATION_KEY
-from quorate.node.storage.documents import opened, sealed
-from quorate.node.storage.stamps import PREFIX as STAMPS_PREFIX
+from quorate.dynamo.gossip.gossiper import GENERATION_KEY
+from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
+from quorate.dynamo.ring.buckets import BucketTable
+from quorate.dynamo.ring.create import create_ring
+from quorate.dynamo.ring.joint import JointPlacements
+from quorate.dynamo.ring.metadata import ClusterMetadata, of_value, to_value
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.transition import begin, next_stage, side_of, staged
+from quorate.dynamo.versions.record import decode_record
+from quorate.node.membership.paxos.ledger import LedgerState
+from quorate.node.membership.secrets import id_of_key
+from quorate.node.tombstones.stamp_store import PREFIX as STAMPS_PREFIX
+from quorate.node.tombstones.stamps import CollectionStamps
 from quorate.server.backups.parts import Part, chosen_backup, verify
 from quorate.server.checks.doctor import examine
 from quorate.server.cluster.cluster_file import (
@@ -57,6 +55,8 @@ from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from quorate.server.directory.json_files import read_document, write_document
 from quorate.server.process import run_node
+from quorate.storage.documents import opened, sealed
+from quorate.storage.envelope import unpack
 from tests.live_copies import copy_at_rest
 from tests.unit.compat import format_1
 from tests.unit.compat.format_1 import A, files_of, hint, key_of, ledger, record, ring, sibling, stored

@@ -23,8 +23,8 @@ from msgspec.structs import replace
 
 from quorate import aio
 from quorate.api.http.server import HttpServer
-from quorate.core.buckets import BucketProperties
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
+from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit import small_cluster
 from tests.unit.cluster_client import ClusterClient, server_of
 from tests.unit.fake_store import FakeScheduler

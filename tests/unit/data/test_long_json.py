@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.core.steps import finished
+from quorate.base.steps import finished
 from quorate.data import long_json
 from tests.sampling import examples
 

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from quorate.api.resp.server import RespServer
-from quorate.core.changes import RELEASE, REMOVE, REMOVE_SEEN
-from quorate.core.store import PutRequest
-from quorate.node.serving import claims
+from quorate.node.crdt.changes import RELEASE, REMOVE, REMOVE_SEEN
+from quorate.node.leases import move_locks
+from quorate.node.store import PutRequest
 from tests.unit.cluster_client import session_of
 from tests.unit.redis_cluster import RedisCluster
 from tests.unit.resp_session import Session, command
@@ -27,7 +27,7 @@ def race(cluster: RedisCluster, *lines: str, gap_ms: int = 0) -> list[Any]:
         sessions.append(session_of(cluster, node))
         sessions[-1].connection.data_received(command(*line.split()))
         cluster.world.run(gap_ms)
-    cluster.world.run(claims.HOLD_MS // 2)
+    cluster.world.run(move_locks.HOLD_MS // 2)
     return [session.replies()[0] for session in sessions]
 
 
@@ -100,7 +100,7 @@ def test_a_rename_removes_only_what_it_has_read(
 @pytest.mark.parametrize("before", [REMOVE_SEEN, RELEASE])
 def test_a_move_that_stalls_loses_its_turn_and_nothing_else(cluster: RedisCluster, before: int) -> None:
     cluster.call(1, "SADD b:k m")
-    meanwhile = f"wait {claims.HOLD_MS}; SMOVE b:new b:k m"
+    meanwhile = f"wait {move_locks.HOLD_MS}; SMOVE b:new b:k m"
     assert str(interrupted(cluster, "SMOVE b:k b:new m", before, meanwhile)).startswith("UNKNOWN")
     assert cluster.call(3, "SMEMBERS b:k") == [b"m"]
 

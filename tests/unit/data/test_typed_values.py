@@ -11,14 +11,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorate.base.errors import CallerError
 from quorate.client.wire.collection_commands import MapCommands
-from quorate.core.cells import EXPIRY, HASH, HYPERLOGLOG, SET, SORTED_SET, assigned_again, score_of
-from quorate.core.changes import ASSIGN, CLEAR, Change
-from quorate.core.errors import CallerError
-from quorate.core.hyperloglog import REGISTERS, registers_of
-from quorate.core.record_types import Cell, Context
-from quorate.core.store import Collection, GetResult, PutRequest
 from quorate.data.typed_values import MEDIA_TYPES, siblings_of, typed_put
+from quorate.dynamo.versions.record_types import Cell, Context
+from quorate.node.crdt.changes import ASSIGN, CLEAR, Change
+from quorate.node.crdt.elements import EXPIRY, HASH, HYPERLOGLOG, SET, SORTED_SET, assigned_again, score_of
+from quorate.node.crdt.hyperloglog import REGISTERS, registers_of
+from quorate.node.store import Collection, GetResult, PutRequest
 from tests.sampling import examples
 
 ACTOR = 1 << 48

@@ -7,11 +7,11 @@ from typing import Any, cast
 
 import pytest
 
-from quorate.core.errors import StorageError
-from quorate.core.messages import Read, ReadReply, Write
-from quorate.core.ports import Space
-from quorate.core.record import EMPTY_CONTEXT, TOMBSTONE, decode_record
-from quorate.core.store import Admin, Failure, GetResult, KeysPage, KeysRequest, LifetimeRequest, PutResult
+from quorate.base.errors import StorageError
+from quorate.base.ports import Space
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, decode_record
+from quorate.node.messages import Read, ReadReply, Write
+from quorate.node.store import Admin, Failure, GetResult, KeysPage, KeysRequest, LifetimeRequest, PutResult
 from quorate.server.process import NodeProcess
 from tests.planted_bugs import caught
 from tests.unit.collecting import lose_hints
@@ -289,7 +289,7 @@ def test_a_synced_bucket_acknowledges_only_after_the_disk_did() -> None:
     cluster.world.run(100)
     held = cluster.engines[2].held_syncs = []
     replies: list[object] = []
-    from quorate.core.store import PutRequest
+    from quorate.node.store import PutRequest
 
     cluster.nodes[1].put(PutRequest(b"b", b"k", b"v"), replies.append)
     cluster.world.run(100)

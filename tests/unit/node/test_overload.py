@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core.admission.concurrency import LIMIT_MIN
-from quorate.core.store import Failure, GetRequest, GetResult, PutRequest, PutResult
-from quorate.node.options import NodeOptions
+from quorate.base.admission.concurrency import LIMIT_MIN
+from quorate.base.options import NodeOptions
+from quorate.node.store import Failure, GetRequest, GetResult, PutRequest, PutResult
 from tests.unit.small_cluster import SmallCluster
 
 

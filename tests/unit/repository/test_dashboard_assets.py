@@ -9,8 +9,8 @@ from typing import get_args
 
 import pytest
 
-from quorate.core.buckets import Conflicts, Durability
 from quorate.dashboard.assets import Asset, load_assets
+from quorate.dynamo.ring.buckets import Conflicts, Durability
 from tests.unit.http_session import Session, run
 
 ASSETS = load_assets()

@@ -14,7 +14,7 @@ from prometheus_client import CollectorRegistry, ProcessCollector, generate_late
 from tools.reference import FILES, ROOT, configuration, grafana
 
 from quorate.adapters.metrics.series import SERIES
-from quorate.core.limits import GRACE_DEFAULT_MS, PARTITIONS_DEFAULT
+from quorate.base.limits import GRACE_DEFAULT_MS, PARTITIONS_DEFAULT
 from quorate.server.configuration import NodeConfiguration, load_configuration
 
 OPERATE: Final = ROOT / "docs" / "operate"

@@ -8,7 +8,7 @@ from typing import Any, Final
 import pytest
 
 from quorate.api.resp.server import RespServer
-from quorate.core.keyspace import split_name
+from quorate.base.keyspace import split_name
 from tests.documents import DOCS
 from tests.unit.resp_session import Session, command
 from tests.unit.small_cluster import SmallCluster

@@ -8,11 +8,11 @@ import msgspec
 
 from quorate.adapters.storage import rocksdb_copy
 from quorate.adapters.storage.rocksdb import RocksDbEngine
-from quorate.core.buckets import BucketTable
-from quorate.core.ports import Space
-from quorate.core.ring.create import create_ring
-from quorate.core.ring.metadata import ClusterMetadata
-from quorate.core.ring.transition import staged
+from quorate.base.ports import Space
+from quorate.dynamo.ring.buckets import BucketTable
+from quorate.dynamo.ring.create import create_ring
+from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.dynamo.ring.transition import staged
 from quorate.server.backups.parts import Part, StoredFile
 from quorate.server.backups.writer import PartWriter, Progress
 from tests.unit.small_cluster import member

@@ -7,10 +7,10 @@ from functools import partial
 import msgspec
 import pytest
 
-from quorate.core.buckets import BucketProperties, BucketSettings, BucketTable
-from quorate.core.ports import Space
-from quorate.core.ring.coverage import straddles_conversion, uncovered_partitions
-from quorate.core.store import PutResult
+from quorate.base.ports import Space
+from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings, BucketTable
+from quorate.node.restore.coverage import straddles_conversion, uncovered_partitions
+from quorate.node.store import PutResult
 from quorate.server.backups.service import _Written
 from tests.unit.server.backup_nodes import IDS, metadata
 from tests.unit.small_cluster import SmallCluster

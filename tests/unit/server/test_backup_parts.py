@@ -9,8 +9,8 @@ import pytest
 
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.snapshot import Snapshot
-from quorate.core.errors import CallerError, StorageError
-from quorate.core.ports import Space
+from quorate.base.errors import CallerError, StorageError
+from quorate.base.ports import Space
 from quorate.server.backups import writer as writer_module
 from quorate.server.backups.parts import (
     backup_ids,

@@ -12,19 +12,19 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
+from quorate.base.keyspace import storage_key
+from quorate.base.ports import Space
 from quorate.cli.recovery.backup import verify_command
-from quorate.core.buckets import BucketTable
-from quorate.core.envelope import digest_of, pack
-from quorate.core.hints import Hint, hint_key, pack_hint
-from quorate.core.keyspace import storage_key
-from quorate.core.pages.layout import unpaged
-from quorate.core.ports import Space
-from quorate.core.record import Record, Sibling, decode_record, encode_record
-from quorate.core.transaction_traces import ANY, Traces
+from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint
+from quorate.dynamo.ring.buckets import BucketTable
+from quorate.dynamo.versions.record import Record, Sibling, decode_record, encode_record
+from quorate.node.pages.layout import unpaged
+from quorate.node.transactions.traces import ANY, Traces
 from quorate.server.backups import verification
 from quorate.server.backups.parts import chosen_backup, verify
 from quorate.server.backups.reader import BackupReader
 from quorate.server.backups.verification import read_records
+from quorate.storage.envelope import digest_of, pack
 from tests.unit.paged_cluster import busy_hash, entries_of, pages_of
 from tests.unit.server.backup_nodes import IDS, Node, metadata
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from quorate._platform import control_group_limits, memory_bytes
-from quorate.core.limits import MIB
+from quorate.base.limits import MIB
 from quorate.server.settings.cache_memory import CacheBytes, cache_bytes
 
 GIB = 1024 * MIB

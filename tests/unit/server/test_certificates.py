@@ -13,7 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.adapters.transport.tls import PeerTls
-from quorate.core.errors import StartupError
+from quorate.base.errors import StartupError
 from quorate.server.configuration import NodeConfiguration, check_configuration, clear_text_warning
 from quorate.server.network import certificates, watched_files
 from quorate.server.network.certificates import ClientTls, read_certificate

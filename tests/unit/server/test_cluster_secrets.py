@@ -5,15 +5,15 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from quorate.core.buckets import BucketTable
-from quorate.core.errors import PeerError, StartupError
-from quorate.core.feature_level import FEATURE_LEVEL_MAX
-from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.ring.create import create_ring
-from quorate.core.ring.metadata import ClusterMetadata, of_another_cluster, of_value, to_value, without_secrets
-from quorate.core.ring.secrets import ClusterSecret, id_of_key
-from quorate.core.ring.transition import staged
-from quorate.core.wire.handshake import Credentials
+from quorate.base.errors import PeerError, StartupError
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.dynamo.ring.buckets import BucketTable
+from quorate.dynamo.ring.create import create_ring
+from quorate.dynamo.ring.metadata import ClusterMetadata, of_another_cluster, of_value, to_value, without_secrets
+from quorate.dynamo.ring.transition import staged
+from quorate.net.handshake import Credentials
+from quorate.node.membership.paxos.protocol import RingValue
+from quorate.node.membership.secrets import ClusterSecret, id_of_key
 from quorate.server.cluster.cluster_secrets import SecretsInUse, credentials_of
 from tests.peer_cluster import CLUSTER_ID, make_member
 

@@ -7,9 +7,9 @@ from pathlib import Path
 import click
 import pytest
 
+from quorate.base.errors import CallerError, StartupError
 from quorate.cli.nodes.start import start_command
 from quorate.cli.nodes.up import up_command
-from quorate.core.errors import CallerError, StartupError
 from quorate.server.configuration import (
     NodeConfiguration,
     check_advertised,

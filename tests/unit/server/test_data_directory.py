@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from quorate.adapters.transport.tls import make_tls
-from quorate.core.errors import StartupError
+from quorate.base.errors import StartupError
 from quorate.server.cluster.cluster_file import (
     OwnAddresses,
     mark_served,

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core.buckets import BucketProperties
-from quorate.core.compaction import Room
-from quorate.core.limits import MIB
-from quorate.node.fence import Fence
+from quorate.base.limits import MIB
+from quorate.base.read_only import Fence
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.node.reports.compaction import Room
 from quorate.server.runtime.disk_reserve import keep_reserve
 from tests.unit.isolated_sessions import Clients
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.core.limits import MIB
+from quorate.base.limits import MIB
 from quorate.server.checks import network
 from quorate.server.checks.doctor import examine
 from quorate.server.checks.host import Finding, check_disk, check_memory

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from quorate.core.errors import StartupError
+from quorate.base.errors import StartupError
 from quorate.server.cluster.identity import Standing, establish, identify
 from quorate.server.configuration import load_configuration
 from quorate.server.directory.data_directory import DataDirectory

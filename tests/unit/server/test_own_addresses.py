@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from quorate.core.errors import StartupError
+from quorate.base.errors import StartupError
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.settings.own_addresses import own_entry, settle_addresses
 

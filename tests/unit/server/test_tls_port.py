@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import uvloop
 
-from quorate.core.limits import MIB, TLS_STRANGER_BYTES
+from quorate.base.limits import MIB, TLS_STRANGER_BYTES
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.network import tls_port
 from quorate.server.network.certificates import read_certificate

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from quorate.core.measures import LatencyHistogram, Measures
+from quorate.base.measures import LatencyHistogram, Measures
 
 
 class Facts(msgspec.Struct, frozen=True):

@@ -15,7 +15,7 @@ from prometheus_client.registry import Collector
 
 from quorate.adapters.metrics.facts import Facts
 from quorate.adapters.metrics.series import SERIES, Series
-from quorate.core.measures import BOUNDS_MS, LatencyHistogram
+from quorate.base.measures import BOUNDS_MS, LatencyHistogram
 
 REGIONAL = "quorate_region_"
 """Series of this name are left out where there is one region."""

@@ -15,7 +15,7 @@ from typing import Any, Literal
 import msgspec
 
 from quorate.adapters.metrics.facts import Facts
-from quorate.core.measures import LatencyHistogram
+from quorate.base.measures import LatencyHistogram
 
 Sample = tuple[tuple[str, ...], Any]
 """(values of the labels, value); of a histogram the value is a `LatencyHistogram`."""

@@ -32,7 +32,7 @@ _monotonic: Final = monotonic
 
 
 class SystemClock:
-    """See `quorate.core.ports.Clock`."""
+    """See `quorate.base.ports.Clock`."""
 
     __slots__ = ()
 
@@ -44,7 +44,7 @@ class SystemClock:
 
 
 class SystemRng:
-    """See `quorate.core.ports.Rng`. Fast draws are seeded by the operating system; tokens come from it directly."""
+    """See `quorate.base.ports.Rng`. Fast draws are seeded by the operating system; tokens come from it directly."""
 
     __slots__ = ("_generator", "random")
 
@@ -81,7 +81,7 @@ class _Timer:
 
 
 class LoopScheduler:
-    """See `quorate.core.ports.Scheduler`. To be used on the loop's thread only."""
+    """See `quorate.base.ports.Scheduler`. To be used on the loop's thread only."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop

@@ -14,7 +14,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from quorate.core.errors import StorageError
+from quorate.base.errors import StorageError
 
 _REMEDY: Final = (
     "bring it back and restart the node. If it is lost, start the node with an empty directory, and its peers fill it"

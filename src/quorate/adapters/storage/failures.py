@@ -12,7 +12,7 @@ import re
 from pathlib import Path
 from typing import Final
 
-from quorate.core.errors import DamagedBlock, DamagedStore, StartupError, StorageError
+from quorate.base.errors import DamagedBlock, DamagedStore, StartupError, StorageError
 
 _ADVICE: Final = {
     errno.ENOSPC: "free some space, then restart the node",

@@ -24,8 +24,8 @@ from collections.abc import Callable
 from functools import partial
 from queue import Empty, SimpleQueue
 
-from quorate.core.errors import StorageError
-from quorate.core.limits import IN_FLIGHT_REQUESTS_MAX
+from quorate.base.errors import StorageError
+from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX
 
 Done = Callable[[StorageError | None], None]
 Deliver = Callable[[Callable[[], None]], object]

@@ -17,7 +17,7 @@ from quorate.adapters.storage.high_water_mark import high_water_mark_file, read_
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME
 from quorate.adapters.storage.shutdown_marker import MARKER_NAME, read_marker
 from quorate.adapters.storage.snapshot import Snapshot
-from quorate.core.errors import StorageError
+from quorate.base.errors import StorageError
 
 LOST_WRITES_NAME: Final = "LOST_WRITES"
 _TEXT: Final = b"This store's log was damaged, and acknowledged writes are lost. Delete this file to accept that.\n"

@@ -15,14 +15,14 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from quorate.adapters.storage.ordered_set import OrderedKeys
-from quorate.core.errors import StorageError
-from quorate.core.ports import OpenReport, Scheduler, Space, WriteOperation
+from quorate.base.errors import StorageError
+from quorate.base.ports import OpenReport, Scheduler, Space, WriteOperation
 
 FRESH = OpenReport(fresh=True, clean=True, may_have_lost_writes=False)
 
 
 class CopiedPin:
-    """See `quorate.core.ports.Pin`. `pairs` are in key order."""
+    """See `quorate.base.ports.Pin`. `pairs` are in key order."""
 
     def __init__(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
         self._pairs = list(pairs)
@@ -35,7 +35,7 @@ class CopiedPin:
 
 
 class MemoryEngine:
-    """See `quorate.core.ports.Engine`. `sync` answers through `scheduler`."""
+    """See `quorate.base.ports.Engine`. `sync` answers through `scheduler`."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler

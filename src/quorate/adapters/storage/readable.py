@@ -18,8 +18,8 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from quorate.adapters.storage.snapshot import Snapshot
-from quorate.core.errors import DamagedBlock
-from quorate.core.ports import Space
+from quorate.base.errors import DamagedBlock
+from quorate.base.ports import Space
 
 END: Final = b"\xff\xff\xff\xff"
 """Above all keys of all spaces."""

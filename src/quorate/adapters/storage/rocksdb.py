@@ -50,8 +50,8 @@ from quorate.adapters.storage.rocksdb_pin import RocksDbPin
 from quorate.adapters.storage.rocksdb_scan import RocksDbScan
 from quorate.adapters.storage.rocksdb_space import RocksDbSpace, compact_range
 from quorate.adapters.storage.shutdown_marker import Marker, read_marker, write_marker
-from quorate.core.errors import Overloaded, StorageError
-from quorate.core.ports import OpenReport, Space, Witness, WriteOperation
+from quorate.base.errors import Overloaded, StorageError
+from quorate.base.ports import OpenReport, Space, Witness, WriteOperation
 
 log: Final = logging.getLogger("quorate.storage")
 
@@ -64,7 +64,7 @@ _FLUSH_BEFORE_COPY_S: Final = 5.0
 
 
 class RocksDbEngine:
-    """See `quorate.core.ports.Engine`. One process opens a directory at a time.
+    """See `quorate.base.ports.Engine`. One process opens a directory at a time.
 
     `deliver` runs a callback on the loop's thread from any thread: `loop.call_soon_threadsafe`.
     Raises `StartupError` if the directory is in use, unwritable, full, or damaged beyond what a crash leaves.

@@ -37,9 +37,9 @@ from quorate.adapters.storage.rocksdb_options import (
     purging,
 )
 from quorate.adapters.storage.snapshot import SETTINGS_NAME, Snapshot
-from quorate.core.errors import StorageError
-from quorate.core.limits import MIB
-from quorate.core.ports import Space
+from quorate.base.errors import StorageError
+from quorate.base.limits import MIB
+from quorate.base.ports import Space
 
 ATTEMPTS_MAX: Final = 10
 CHECK_TIMEOUT_S: Final = 600.0
@@ -110,7 +110,7 @@ def _complete(copy: Path) -> str:
 def _forget_cluster(copy: Path) -> list[str]:
     """Empty `Space.META`, also of what was replaced; returns the names of the tables that there are then.
 
-    The rows from the byte 255 on stay, because a restore needs them (`node.storage.endings`).
+    The rows from the byte 255 on stay, because a restore needs them (`node.retries.deduplication_store`).
     """
     cache = Cache(_CACHE_BYTES)
     options = database_options(cache, _CACHE_BYTES, STRICT_RECOVERY)

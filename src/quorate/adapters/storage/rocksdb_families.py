@@ -13,7 +13,7 @@ from rocksdict import Options, Rdict
 from quorate.adapters.storage.rocksdb_logs import blocking_records
 from quorate.adapters.storage.rocksdb_open import manifest_of
 from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES
-from quorate.core.errors import NewerFormat
+from quorate.base.errors import NewerFormat
 
 
 def refuse_unknown_families(database: Path) -> None:

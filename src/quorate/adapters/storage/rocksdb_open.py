@@ -26,7 +26,7 @@ from quorate.adapters.storage.rocksdb_options import (
     database_options,
     family_options,
 )
-from quorate.core.errors import DamagedStore
+from quorate.base.errors import DamagedStore
 
 DATABASE_NAME: Final = "rocksdb"
 _CURRENT_BYTES_MAX: Final = 64

@@ -58,8 +58,8 @@ from rocksdict import (
     Options,
 )
 
-from quorate.core.limits import KIB, MIB
-from quorate.core.ports import Space
+from quorate.base.limits import KIB, MIB
+from quorate.base.ports import Space
 
 BLOCK_CACHE_BYTES_DEFAULT: Final = 48 * MIB
 WRITE_BUFFER_BYTES_DEFAULT: Final = 128 * MIB

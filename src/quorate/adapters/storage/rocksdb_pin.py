@@ -9,11 +9,11 @@ from collections.abc import Callable, Iterator
 
 from rocksdict import Rdict, RdictIter
 
-from quorate.core.errors import StorageError
+from quorate.base.errors import StorageError
 
 
 class RocksDbPin:
-    """See `quorate.core.ports.Pin`. Only this object refers to the iterator, which keeps the database open."""
+    """See `quorate.base.ports.Pin`. Only this object refers to the iterator, which keeps the database open."""
 
     def __init__(self, family: Rdict, failed: Callable[[Exception], StorageError]) -> None:
         self._iterator: RdictIter | None = family.iter()

@@ -16,7 +16,7 @@ from pathlib import Path
 from rocksdict import Rdict, RdictIter, ReadOptions
 
 from quorate.adapters.storage.failures import read_error
-from quorate.core.errors import StorageError
+from quorate.base.errors import StorageError
 
 
 class RocksDbScan(Iterator[tuple[bytes, bytes]]):

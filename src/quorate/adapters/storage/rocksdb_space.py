@@ -17,10 +17,10 @@ from rocksdict import BottommostLevelCompaction, CompactOptions, Rdict
 from quorate.adapters.storage.failures import write_error
 from quorate.adapters.storage.rocksdb_flush import flush_busy
 from quorate.adapters.storage.rocksdb_options import MERGE_BYTES_MAX, TABLE_FILE_BYTES
-from quorate.core.compaction import Room, Usage
-from quorate.core.errors import StorageError
-from quorate.core.limits import MIB
-from quorate.core.ports import Space
+from quorate.base.errors import StorageError
+from quorate.base.limits import MIB
+from quorate.base.ports import Space
+from quorate.node.reports.compaction import Room, Usage
 
 SLICE_FREE_BYTES: Final = 512 * MIB
 """Room for what one slice may write before its input is deleted. RocksDB stops all writes if a compaction has none."""

@@ -36,9 +36,9 @@ from quorate.adapters.storage.rocksdb_open import DATABASE_NAME, manifest_is_cut
 from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES, STRICT_RECOVERY, database_options, family_options
 from quorate.adapters.storage.shutdown_marker import Marker, read_marker, write_marker
 from quorate.adapters.storage.snapshot import Snapshot
-from quorate.core.errors import DamagedBlock, StorageError
-from quorate.core.limits import MIB
-from quorate.core.ports import Space, Witness
+from quorate.base.errors import DamagedBlock, StorageError
+from quorate.base.limits import MIB
+from quorate.base.ports import Space, Witness
 
 DAMAGED_NAME: Final = "damaged"
 GAPS_NAME: Final = "gaps.json"

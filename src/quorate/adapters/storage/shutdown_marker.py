@@ -25,8 +25,8 @@ import msgspec
 import xxhash
 
 from quorate.adapters.storage.atomic_files import replace_file
-from quorate.core.errors import NewerFormat
-from quorate.core.ports import Witness
+from quorate.base.errors import NewerFormat
+from quorate.base.ports import Witness
 
 DATA_FORMAT: Final = 2
 MARKER_NAME: Final = "engine.state"

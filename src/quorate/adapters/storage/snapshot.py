@@ -30,9 +30,9 @@ from quorate.adapters.storage.rocksdb_options import (
     family_options,
 )
 from quorate.adapters.storage.rocksdb_scan import RocksDbScan
-from quorate.core.errors import DamagedBlock
-from quorate.core.limits import MIB
-from quorate.core.ports import Space
+from quorate.base.errors import DamagedBlock
+from quorate.base.limits import MIB
+from quorate.base.ports import Space
 
 _CACHE_BYTES: Final = 8 * MIB
 """Each block is read once."""

@@ -12,10 +12,10 @@ import socket
 
 from msgspec.structs import replace
 
-from quorate.core.messages import CandidacyReply
-from quorate.core.plain_text import shell_word
-from quorate.core.ring.metadata import of_value, without_secrets
-from quorate.core.wire.address import split_address
+from quorate.base.plain_text import shell_word
+from quorate.dynamo.ring.metadata import of_value, without_secrets
+from quorate.net.address import split_address
+from quorate.node.messages import CandidacyReply
 
 
 async def checked(reply: CandidacyReply, remote: str) -> CandidacyReply:

@@ -21,9 +21,8 @@ from msgspec.structs import replace
 from quorate.adapters.transport.candidate_proof import proof_of
 from quorate.adapters.transport.listener import TlsListener
 from quorate.adapters.transport.tls import PeerTls, channel_of, connect
-from quorate.compat.levels import FIRST_LEVEL
-from quorate.core.errors import PeerError
-from quorate.core.limits import (
+from quorate.base.errors import PeerError
+from quorate.base.limits import (
     CANDIDACY_TIMEOUT_MS,
     CLUSTER_ASK_TIMEOUT_MS,
     FRAME_BYTES_MAX,
@@ -31,20 +30,13 @@ from quorate.core.limits import (
     KIB,
     PEER_CONNECTIONS_MAX,
 )
-from quorate.core.messages import Candidacy, CandidacyReply
-from quorate.core.ports import Rng
-from quorate.core.wire.address import split_address
-from quorate.core.wire.codec import decode_messages, encode_messages
-from quorate.core.wire.framing import FrameReader, frame_header
-from quorate.core.wire.handshake import (
-    CANDIDATE,
-    NONCE_BYTES,
-    Credentials,
-    Handshake,
-    HandshakeRefused,
-    Identity,
-    Role,
-)
+from quorate.base.ports import Rng
+from quorate.compat.levels import FIRST_LEVEL
+from quorate.net.address import split_address
+from quorate.net.codec import decode_messages, encode_messages
+from quorate.net.framing import FrameReader, frame_header
+from quorate.net.handshake import CANDIDATE, NONCE_BYTES, Credentials, Handshake, HandshakeRefused, Identity, Role
+from quorate.node.messages import Candidacy, CandidacyReply
 
 _CHUNK_BYTES = 256 * KIB
 

@@ -1,8 +1,8 @@
 """How a candidate proves that its id is its own: by a signature that counts on one connection only.
 
-The id follows from a public key (`core.ring.secrets.id_of_key`), whose private key never leaves the candidate. What it
-signs is the name of the connection (`tls.channel_of`). So somebody in between who knows the cluster secret can pose as
-a member to the candidate, but not as the candidate to a member, which would send it the key that members have.
+The id follows from a public key (`node.membership.secrets.id_of_key`), whose private key never leaves the candidate.
+What it signs is the name of the connection (`tls.channel_of`). So somebody in between who knows the cluster secret can
+pose as a member to the candidate, but not as the candidate to a member, which would send it the key that members have.
 """
 
 from __future__ import annotations

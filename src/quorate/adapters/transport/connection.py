@@ -8,7 +8,7 @@ Invariants:
 - Before the handshake is done the connection belongs to a stranger: small frames only, nothing delivered, a time limit.
 - An acceptor sends its welcome when the transport lets the peer in (`admit`), which may take a moment.
 - The handler hears of a message only between `on_connected` and `on_disconnected` of its sender.
-- A candidate (`core.wire.handshake`) may send one `Candidacy` and nothing else, is answered on its connection alone,
+- A candidate (`net.handshake`) may send one `Candidacy` and nothing else, is answered on its connection alone,
   and is otherwise unheard of. To answer costs much more than to ask, so each question takes a connection.
 - Bytes waiting to leave (queued in this turn, plus the socket's buffer) stay below `PEER_OUTPUT_BYTES_MAX`.
 - Whatever a peer sends costs it its connection at most: for what no node would send, the decoder or the handler raises
@@ -41,8 +41,8 @@ from quorate.adapters.transport.address_check import checked
 from quorate.adapters.transport.candidate_proof import proven_key
 from quorate.adapters.transport.peer_history import PeerCounters
 from quorate.adapters.transport.tls import channel_of
-from quorate.core.errors import PeerError
-from quorate.core.limits import (
+from quorate.base.errors import PeerError
+from quorate.base.limits import (
     FRAME_BYTES_MAX,
     HANDSHAKE_FRAME_BYTES_MAX,
     HANDSHAKE_TIMEOUT_MS,
@@ -50,12 +50,11 @@ from quorate.core.limits import (
     PEER_PING_INTERVAL_MS,
     PEER_SILENCE_TIMEOUT_MS,
 )
-from quorate.core.messages import Candidacy, CandidacyReply, Message, Read, ReadReply, Write, WriteReply
-from quorate.core.ports import Cancellable, Clock, PeerHandler, Scheduler
-from quorate.core.ring.ring import Member
-from quorate.core.wire.address import join_address
-from quorate.core.wire.age import FrameAge
-from quorate.core.wire.codec import (
+from quorate.base.ports import Cancellable, Clock, PeerHandler, Scheduler
+from quorate.dynamo.ring.ring import Member
+from quorate.net.address import join_address
+from quorate.net.age import FrameAge
+from quorate.net.codec import (
     LARGE_BODY_BYTES,
     LIGHT_BYTES,
     MESSAGE_BYTES_MAX,
@@ -65,9 +64,10 @@ from quorate.core.wire.codec import (
     encode_messages,
     weigh,
 )
-from quorate.core.wire.compression import COMPRESSED, Compressor, expanded
-from quorate.core.wire.framing import BODY_BYTES_MAX, HEADER_BYTES, Body, FrameReader, frame_header
-from quorate.core.wire.handshake import CANDIDATE, Handshake, HandshakeRefused, RefusalCode
+from quorate.net.compression import COMPRESSED, Compressor, expanded
+from quorate.net.framing import BODY_BYTES_MAX, HEADER_BYTES, Body, FrameReader, frame_header
+from quorate.net.handshake import CANDIDATE, Handshake, HandshakeRefused, RefusalCode
+from quorate.node.messages import Candidacy, CandidacyReply, Message, Read, ReadReply, Write, WriteReply
 
 SILENCE_TICKS_MAX: Final = PEER_SILENCE_TIMEOUT_MS // PEER_PING_INTERVAL_MS
 _PIECE_BYTES: Final = 128 * 1024
@@ -284,7 +284,7 @@ class PeerConnection:
             self._fail(PeerError(f"{code}: {reason}"))
 
     def send(self, message: Message) -> bool:
-        """See `quorate.core.ports.Transport.send`."""
+        """See `quorate.base.ports.Transport.send`."""
         # What the hot path sends, by exact type; see `weigh`, which costs a call.
         kind = type(message)
         if kind is _WRITE_REPLY:

@@ -22,16 +22,16 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
-from quorate.core.errors import CallerError
-from quorate.core.limits import (
+from quorate.base.errors import CallerError
+from quorate.base.limits import (
     HANDSHAKE_TIMEOUT_MS,
     PEER_DIAL_BACK_INTERVAL_MS,
     RECONNECT_DELAY_MAX_MS,
     RECONNECT_DELAY_MIN_MS,
 )
-from quorate.core.ports import Cancellable, Rng, Scheduler
-from quorate.core.ring.ring import Member
-from quorate.core.wire.address import split_address
+from quorate.base.ports import Cancellable, Rng, Scheduler
+from quorate.dynamo.ring.ring import Member
+from quorate.net.address import split_address
 
 _DOUBLINGS_MAX = (RECONNECT_DELAY_MAX_MS // RECONNECT_DELAY_MIN_MS).bit_length()
 

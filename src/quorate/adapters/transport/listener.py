@@ -17,8 +17,8 @@ from typing import Final
 
 from quorate.adapters.transport.peer_history import OnceLog
 from quorate.adapters.transport.tls import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, PeerTls
-from quorate.core.errors import StartupError
-from quorate.core.limits import PEER_CONNECTIONS_MAX, TLS_HANDSHAKES_MAX
+from quorate.base.errors import StartupError
+from quorate.base.limits import PEER_CONNECTIONS_MAX, TLS_HANDSHAKES_MAX
 
 ACCEPT_PAUSE_S: Final = 0.1
 """After an error such as too many open files: nothing says when it is over."""

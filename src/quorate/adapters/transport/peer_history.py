@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Any, Final
 
-from quorate.core.limits import PEER_REFUSALS_REMEMBERED_MAX
+from quorate.base.limits import PEER_REFUSALS_REMEMBERED_MAX
 
 _COUNTERS: Final = (
     "bytes_in",

@@ -1,7 +1,7 @@
 """Whom a transport may be connected with: the members, and two kinds of others, each for a reason and a time.
 
 - A *guest* has a number above all that this node knows, so it is a member of a newer ring than ours (see
-  `core.wire.handshake`). It stays until a ring says who it is, or that its number belongs to somebody else.
+  `net.handshake`). It stays until a ring says who it is, or that its number belongs to somebody else.
 - A *lingering* peer was a member, and is none by the newest ring; for as long as this node says so it keeps the
   connection that it has and may have another one, since it may have something to hand over.
 
@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Container, Sequence
 
-from quorate.core.limits import MEMBERS_MAX
-from quorate.core.ranges import NUMBER_MAX
-from quorate.core.ring.ring import Member
-from quorate.core.ring.transition import Departed
+from quorate.base.limits import MEMBERS_MAX
+from quorate.base.ranges import NUMBER_MAX
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.transition import Departed
 
 
 class Roster:
@@ -41,7 +41,7 @@ class Roster:
         lingering: Sequence[int],
         connected: Container[int],
     ) -> list[int]:
-        """Go by a newer ring (see `core.ports.Transport.set_members`).
+        """Go by a newer ring (see `base.ports.Transport.set_members`).
 
         `connected`: numbers that there is a connection with. Returns the numbers of those who have no place any more.
         """

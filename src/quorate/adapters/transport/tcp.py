@@ -41,8 +41,8 @@ from quorate.adapters.transport.moved_members import MeetingPlaces
 from quorate.adapters.transport.peer_history import OnceLog, PeerCounters
 from quorate.adapters.transport.roster import Roster
 from quorate.adapters.transport.tls import PeerTls, connect
-from quorate.core.errors import CallerError, PeerError, StartupError
-from quorate.core.limits import (
+from quorate.base.errors import CallerError, PeerError, StartupError
+from quorate.base.limits import (
     CANDIDATE_CONNECTIONS_MAX,
     DISPLACED_AFTER_MS,
     PEER_CLOSE_TIMEOUT_MS,
@@ -50,12 +50,11 @@ from quorate.core.limits import (
     PEER_PING_INTERVAL_MS,
     PEER_SILENCE_TIMEOUT_MS,
 )
-from quorate.core.messages import Message
-from quorate.core.ports import Cancellable, Clock, PeerHandler, Rng, Scheduler
-from quorate.core.ring.ring import Member
-from quorate.core.ring.transition import Departed
-from quorate.core.wire.address import split_address
-from quorate.core.wire.handshake import (
+from quorate.base.ports import Cancellable, Clock, PeerHandler, Rng, Scheduler
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.transition import Departed
+from quorate.net.address import split_address
+from quorate.net.handshake import (
     CANDIDATE,
     NONCE_BYTES,
     Credentials,
@@ -65,12 +64,13 @@ from quorate.core.wire.handshake import (
     RefusalCode,
     Role,
 )
+from quorate.node.messages import Message
 
 log: Final = logging.getLogger("quorate.peer")
 
 
 class TcpTransport:
-    """See the module, and `quorate.core.ports.Transport`.
+    """See the module, and `quorate.base.ports.Transport`.
 
     `identity` is who this node says it is, `credentials` what it proves that with, `bind_address` host:port,
     `advertised_address` where others reach it (empty: where the ring says), `meeting_addresses` where members can be

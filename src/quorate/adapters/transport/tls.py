@@ -1,7 +1,7 @@
 """TLS 1.3 between nodes: always on, with nothing to configure.
 
 Each process makes a certificate of its own when it starts, which nobody signs and nobody has to trust. The handshake
-inside (`core.wire.handshake`) proves the cluster's secrets, and covers the certificate that this connection has shown.
+inside (`net.handshake`) proves the cluster's secrets, and covers the certificate that this connection has shown.
 So somebody in between, whose certificate is another one, is found out before any message is sent. Keys are fresh for
 each connection: who learns a secret later cannot read what was recorded before.
 
@@ -31,8 +31,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from quorate._platform import pass_as_files
-from quorate.core.errors import StartupError
-from quorate.core.limits import HANDSHAKE_TIMEOUT_MS, PEER_CLOSE_TIMEOUT_MS
+from quorate.base.errors import StartupError
+from quorate.base.limits import HANDSHAKE_TIMEOUT_MS, PEER_CLOSE_TIMEOUT_MS
 
 SERVER_NAME: Final = "quorate"
 """What a dialer calls the other side: it knows members by what they prove, not by names."""

@@ -25,17 +25,16 @@ from quorate.api.dynamodb.shapes import (
     unquoted_violation,
     violations,
 )
-from quorate.core.errors import CallerError
-from quorate.core.store import Failure
-from quorate.core.tables import limits
-from quorate.core.tables.errors import Mismatch, TableError, invalid
-from quorate.core.tables.table import KEY_MISMATCH, Table
-from quorate.core.tables.values import SEVERAL_TYPES, Item, checked_item
+from quorate.base.errors import CallerError
 from quorate.data import session as sessions
 from quorate.data.fan_out import for_each
 from quorate.data.keys import require_writable
 from quorate.data.session import Failed, Session
-from quorate.data.tables import writes
+from quorate.data.tables import limits, writes
+from quorate.data.tables.errors import Mismatch, TableError, invalid
+from quorate.data.tables.table import KEY_MISMATCH, Table
+from quorate.data.tables.values import SEVERAL_TYPES, Item, checked_item
+from quorate.node.store import Failure
 
 T = TypeVar("T")
 R = TypeVar("R")

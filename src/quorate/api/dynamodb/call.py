@@ -8,11 +8,11 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from quorate.api.dynamodb.shapes import Shape
-from quorate.core.tables.table import Table
 from quorate.data.rights import Need
 from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.receipts import Attempt
+from quorate.data.tables.table import Table
 
 Document = dict[str, Any]
 
@@ -27,7 +27,7 @@ TABLE_NAME: Final = Shape(str, 3, 255, is_name=True, may_be_arn=True)
 ITEM_TABLE_NAME: Final = replace(TABLE_NAME, name_check="first")
 """In a request for items, except for updates and transactions."""
 ATTRIBUTES: Final = Shape(dict)
-"""An item, a key or a value. `core.tables.values` checks it."""
+"""An item, a key or a value. `data.tables.values` checks it."""
 
 
 class Call(NamedTuple):

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from quorate.api.dynamodb import legacy
 from quorate.api.dynamodb.call import ATTRIBUTES, TEXT, Document
 from quorate.api.dynamodb.shapes import map_of
-from quorate.core.tables.errors import invalid
+from quorate.data.tables.errors import invalid
 from quorate.data.tables.expressions.binding import Bindings
 from quorate.data.tables.expressions.syntax import Action, Node, Path
 from quorate.data.tables.key_ranges import KeyCondition, key_conditions

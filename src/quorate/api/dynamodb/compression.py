@@ -5,8 +5,8 @@ from __future__ import annotations
 import zlib
 from typing import Final
 
-from quorate.core.tables.errors import TableError
-from quorate.core.tables.limits import REQUEST_BYTES_MAX
+from quorate.data.tables.errors import TableError
+from quorate.data.tables.limits import REQUEST_BYTES_MAX
 
 NOT_DECOMPRESSED: Final = "InternalFailure"
 """DynamoDB reports a body that it cannot decompress with the status 500."""

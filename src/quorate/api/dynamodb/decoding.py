@@ -13,13 +13,13 @@ import msgspec
 
 from quorate.api.dynamodb.call import Document
 from quorate.api.dynamodb.shapes import Shape, checked_request, too_many_elements
-from quorate.core.limits import KIB, MIB
-from quorate.core.steps import Divided
-from quorate.core.tables import limits
-from quorate.core.tables.errors import TableError, invalid
-from quorate.core.tables.json_size import measured
-from quorate.core.tables.values import ITEM_TOO_LARGE, TOO_DEEP, checked_in_steps
+from quorate.base.limits import KIB, MIB
+from quorate.base.steps import Divided
 from quorate.data.session import Session
+from quorate.data.tables import limits
+from quorate.data.tables.errors import TableError, invalid
+from quorate.data.tables.json_size import measured
+from quorate.data.tables.values import ITEM_TOO_LARGE, TOO_DEEP, checked_in_steps
 
 _NAMED_FIRST: Final = ("CreateTable", "UpdateTable", "DeleteTable", "DescribeTable")
 """These report a missing name in words of their own."""

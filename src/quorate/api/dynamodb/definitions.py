@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from quorate.api.dynamodb.call import Document
 from quorate.api.dynamodb.shapes import violation, violations
-from quorate.core.tables import limits
-from quorate.core.tables.errors import TableError, invalid, invalid_parameter, not_found, unsupported
-from quorate.core.tables.table import Attribute, Index, KeySchema, Stream, Table
+from quorate.data.tables import limits
+from quorate.data.tables.errors import TableError, invalid, invalid_parameter, not_found, unsupported
+from quorate.data.tables.table import Attribute, Index, KeySchema, Stream, Table
 
 ON_DEMAND: Final = "PAY_PER_REQUEST"
 ON_DEMAND_SINCE: Final = "OnDemandSinceMs"

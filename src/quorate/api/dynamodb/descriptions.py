@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 from quorate.api.dynamodb.call import Call, Document
 from quorate.api.dynamodb.definitions import ON_DEMAND, ON_DEMAND_SINCE, THROUGHPUT, attribute_types, warm_throughput
-from quorate.core.tables.table import Index, KeySchema, Stream, Table
+from quorate.data.tables.table import Index, KeySchema, Stream, Table
 
 
 def key_schema(schema: KeySchema) -> list[Document]:

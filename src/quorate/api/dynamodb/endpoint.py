@@ -1,8 +1,8 @@
 """Answers HTTP requests that have the header `X-Amz-Target`, and runs the upkeep of tables.
 
 A cluster without a password accepts any credentials, but like the other routes only under its own host names. With a
-password, a request must be signed with a user's access key (`core.access_keys`). The key's id cannot be guessed, and is
-checked before the body is read.
+password, a request must be signed with a user's access key (`node.users.access_keys`). The key's id cannot be guessed,
+and is checked before the body is read.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ from quorate.api.http.connection import HttpConnection
 from quorate.api.http.problems import Problem
 from quorate.api.http.siblings import send_in_pieces
 from quorate.api.logins import Login, Logins
-from quorate.core import steps
-from quorate.core.access_keys import access_key
-from quorate.core.limits import CLIENT_UNCOUNTED_BYTES
-from quorate.core.ring.secrets import ClusterSecret
-from quorate.core.tables.errors import TableError
-from quorate.core.tables.limits import REQUEST_BYTES_MAX
-from quorate.core.users import User
+from quorate.base import steps
+from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
 from quorate.data.rights import Need
 from quorate.data.session import Operation, Session
 from quorate.data.tables.catalog import Catalog
+from quorate.data.tables.errors import TableError
+from quorate.data.tables.limits import REQUEST_BYTES_MAX
 from quorate.data.tables.receipts import Attempt
 from quorate.data.tables.storage import encode
 from quorate.data.tables.upkeep import Upkeep
+from quorate.node.membership.secrets import ClusterSecret
+from quorate.node.users.access_keys import access_key
+from quorate.node.users.users import User
 
 if TYPE_CHECKING:
     from quorate.api.http.listener import HttpListener

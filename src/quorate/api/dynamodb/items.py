@@ -12,18 +12,18 @@ from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, ITEM_TABLE_NAME, TABLE_N
 from quorate.api.dynamodb.capacity import CAPACITY, METRICS, Meter, collection_metrics
 from quorate.api.dynamodb.clauses import PLACEHOLDERS, PROJECTION, Clauses, clauses_of
 from quorate.api.dynamodb.shapes import Shape, one_of, structure, violations
-from quorate.core.store import GetResult
-from quorate.core.tables.errors import TableError, invalid, invalid_parameter
-from quorate.core.tables.limits import LONG_JSON_BYTES
-from quorate.core.tables.table import check_size
-from quorate.core.tables.values import Item, checked_item, item_size
 from quorate.data.session import Session
 from quorate.data.tables import receipts, writes
+from quorate.data.tables.errors import TableError, invalid, invalid_parameter
 from quorate.data.tables.expressions.evaluation import project
 from quorate.data.tables.expressions.syntax import Constant
 from quorate.data.tables.expressions.updates import WRONG_TYPE
+from quorate.data.tables.limits import LONG_JSON_BYTES
 from quorate.data.tables.storage import ITEMS, decoded, encode, json_bytes, load, wait_to_decode
+from quorate.data.tables.table import check_size
+from quorate.data.tables.values import Item, checked_item, item_size
 from quorate.data.tables.writes import CHECK, DELETE_ITEM, PUT, UPDATE, Write, Written
+from quorate.node.store import GetResult
 
 _REPORTS: Final = frozenset(("ReturnValues", *CAPACITY, *METRICS))
 

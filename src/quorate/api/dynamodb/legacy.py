@@ -7,10 +7,10 @@ from typing import Final
 
 from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, TEXT, Document
 from quorate.api.dynamodb.shapes import list_of, map_of, one_of, structure
-from quorate.core.tables.errors import invalid, invalid_parameter
-from quorate.core.tables.values import SCALARS, SETS, TYPES, Value, check_name, checked, comparable, kind_of
+from quorate.data.tables.errors import invalid, invalid_parameter
 from quorate.data.tables.expressions.syntax import Action, Call, Constant, Node, Path
 from quorate.data.tables.key_ranges import KeyCondition
+from quorate.data.tables.values import SCALARS, SETS, TYPES, Value, check_name, checked, comparable, kind_of
 
 _OPERATORS: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
     "IN": ("IN", SCALARS),

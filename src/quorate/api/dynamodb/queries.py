@@ -11,18 +11,17 @@ from quorate.api.dynamodb.capacity import CAPACITY, Meter
 from quorate.api.dynamodb.clauses import PLACEHOLDERS, PROJECTION, Clauses, clauses_of
 from quorate.api.dynamodb.items import projected
 from quorate.api.dynamodb.shapes import Shape, one_of, structure, unquoted_violation, violations
-from quorate.core.steps import Divided
-from quorate.core.store import OTHER_SEGMENT
-from quorate.core.tables import limits
-from quorate.core.tables.errors import TableError, invalid, invalid_parameter
-from quorate.core.tables.table import KEY_MISMATCH, Index, Table
-from quorate.core.tables.values import Item, checked_item
+from quorate.base.steps import Divided
 from quorate.data.session import Failed
-from quorate.data.tables import reads
+from quorate.data.tables import limits, reads
+from quorate.data.tables.errors import TableError, invalid, invalid_parameter
 from quorate.data.tables.expressions.evaluation import holds, holds_in_steps, is_long, paths_in
 from quorate.data.tables.expressions.syntax import Path
 from quorate.data.tables.indexes import IndexQuery, place_of
 from quorate.data.tables.key_ranges import KeyRange, range_of
+from quorate.data.tables.table import KEY_MISMATCH, Index, Table
+from quorate.data.tables.values import Item, checked_item
+from quorate.node.store import OTHER_SEGMENT
 
 _BAD_START: Final = "The provided starting key is invalid"
 _SEGMENTS_MAX: Final = 1_000_000

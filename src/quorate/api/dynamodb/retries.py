@@ -15,8 +15,8 @@ from typing import Final
 from xxhash import xxh3_128_digest
 
 from quorate.api.dynamodb.service import Reply
-from quorate.core import steps
-from quorate.core.limits import MIB
+from quorate.base import steps
+from quorate.base.limits import MIB
 from quorate.data.session import Operation
 from quorate.data.tables.receipts import Attempt
 from quorate.data.tables.storage import encode

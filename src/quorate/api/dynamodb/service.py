@@ -7,10 +7,10 @@ from typing import Final, NamedTuple
 from quorate.api.dynamodb import batches, items, queries, streams, tables, transactions
 from quorate.api.dynamodb.call import Call, Document, Operation
 from quorate.api.dynamodb.decoding import large_request, small_request
-from quorate.core.errors import Forbidden
-from quorate.core.store import Failure
-from quorate.core.tables.errors import TableError
-from quorate.core.tables.limits import LONG_JSON_BYTES
+from quorate.base.errors import Forbidden
+from quorate.data.tables.errors import TableError
+from quorate.data.tables.limits import LONG_JSON_BYTES
+from quorate.node.store import Failure
 
 OPERATIONS: Final[dict[str, Operation]] = {
     **{

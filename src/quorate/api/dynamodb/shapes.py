@@ -13,9 +13,9 @@ from typing import Any, Final, Literal
 import msgspec
 from msgspec.structs import replace
 
-from quorate.core.tables.errors import TableError, invalid
-from quorate.core.tables.limits import REQUEST_ELEMENTS_MAX
-from quorate.core.tables.values import malformed
+from quorate.data.tables.errors import TableError, invalid
+from quorate.data.tables.limits import REQUEST_ELEMENTS_MAX
+from quorate.data.tables.values import malformed
 
 _ERRORS_MAX: Final = 10
 _SHOWN_MAX: Final = 2_048

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from quorate.core.tables.errors import TableError
+from quorate.data.tables.errors import TableError
 
 ALGORITHM: Final = "AWS4-HMAC-SHA256"
 SKEW_MS_MAX: Final = 15 * 60_000

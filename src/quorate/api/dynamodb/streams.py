@@ -9,10 +9,9 @@ from typing import Final
 from quorate.api.dynamodb.call import NAME, Call, Document, Operation
 from quorate.api.dynamodb.descriptions import key_schema, stream_arn, stream_label
 from quorate.api.dynamodb.shapes import TABLE_ARN, Shape, one_of, structure
-from quorate.core.tables import limits
-from quorate.core.tables.errors import TableError, invalid, not_found
-from quorate.core.tables.table import Stream, Table
-from quorate.data.tables import streams
+from quorate.data.tables import limits, streams
+from quorate.data.tables.errors import TableError, invalid, not_found
+from quorate.data.tables.table import Stream, Table
 
 _STREAM_ARN: Final = re.compile(TABLE_ARN.pattern + r"/stream/([^/|]+)")
 _ITERATOR: Final = re.compile(r"([^|]+)\|([0-9]{1,2})\|([0-9]{1,20})\|([0-9]{1,15})")

@@ -12,9 +12,9 @@ from quorate.api.dynamodb import definitions
 from quorate.api.dynamodb.call import FLAG, NAME, NO_BODY, POSITIVE, TABLE_NAME, TEXT, Call, Document, Operation
 from quorate.api.dynamodb.descriptions import describe, describe_index
 from quorate.api.dynamodb.shapes import TABLE_ARN, Shape, list_of, named, one_of, structure
-from quorate.core.tables import limits
-from quorate.core.tables.errors import TableError, invalid, invalid_parameter, not_found, unsupported
-from quorate.core.tables.table import Table
+from quorate.data.tables import limits
+from quorate.data.tables.errors import TableError, invalid, invalid_parameter, not_found, unsupported
+from quorate.data.tables.table import Table
 
 _LISTED_MAX: Final = 100
 _ENDPOINT_MINUTES: Final = 1_440

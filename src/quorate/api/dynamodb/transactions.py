@@ -13,16 +13,16 @@ from quorate.api.dynamodb.capacity import CAPACITY, METRICS, Meter, collection_m
 from quorate.api.dynamodb.clauses import NAMES, clauses_of
 from quorate.api.dynamodb.items import CONDITION, Parsed, checked_write, parsed_write, read_item
 from quorate.api.dynamodb.shapes import Shape, list_of, structure
-from quorate.core.tables import TOKEN_BUCKET, limits
-from quorate.core.tables.errors import Mismatch, TableError, invalid
-from quorate.core.tables.table import Table
-from quorate.core.tables.values import Item, checked_item, item_size, value_size
 from quorate.data.keys import Key
-from quorate.data.tables import reads, writes
+from quorate.data.tables import limits, reads, writes
+from quorate.data.tables.errors import Mismatch, TableError, invalid
 from quorate.data.tables.expressions.syntax import Constant
 from quorate.data.tables.storage import ITEMS, load
+from quorate.data.tables.table import Table
 from quorate.data.tables.tokens import Token
+from quorate.data.tables.values import Item, checked_item, item_size, value_size
 from quorate.data.tables.writes import Cancelled, Write
+from quorate.node.buckets.table_names import TOKEN_BUCKET
 
 T = TypeVar("T")
 

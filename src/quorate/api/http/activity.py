@@ -8,7 +8,7 @@ from quorate.api.arguments import integer_option
 from quorate.api.http.call import Call, answer_of, json_answer
 from quorate.api.http.parameters import Parameter
 from quorate.api.http.problems import Problem
-from quorate.core.activity import Activity
+from quorate.node.reports.activity import Activity
 
 _UNIX_MS_MAX = 1 << 53
 SINCE_MS = Parameter(

@@ -2,7 +2,7 @@
 
 A length that is announced is checked before anything is read, one that is not (chunked) is counted as it comes; past
 its bound a body is refused with 413 and the connection ends, since its rest is not read. What all bodies together hold
-is bounded too (`core.admission.client_memory`), and counted as it arrives: a promise takes no memory, so that slow
+is bounded too (`base.admission.client_memory`), and counted as it arrives: a promise takes no memory, so that slow
 uploads which announce much keep nobody out. A body that stops coming is the connection's concern (`HttpConnection`).
 
 A compressed body is refused unless the caller decompresses it: it would be stored as it came, without its encoding.
@@ -17,7 +17,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from quorate.api.http.call import JSON_TYPE, Call
 from quorate.api.http.problems import Problem
-from quorate.core.limits import HTTP_DOCUMENT_BYTES_MAX
+from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX
 
 Document = TypeVar("Document")
 

@@ -16,21 +16,13 @@ from quorate.api.http.bodies import read_body
 from quorate.api.http.call import Call, Result
 from quorate.api.http.problems import Problem
 from quorate.api.http.siblings import CONTENT_TYPE_DEFAULT, SAFE_HEADERS, send
-from quorate.core.cells import (
-    COUNTER,
-    HASH,
-    SET,
-    SORTED_SET,
-    score_of,
-    value_of,
-    wrong_type,
-)
-from quorate.core.numbers import NUMBER_BYTES_MAX, Number, number_of, text_of
-from quorate.core.record_types import Cells, CellValue
+from quorate.base.numbers import NUMBER_BYTES_MAX, Number, number_of, text_of
 from quorate.data import paged_reads
 from quorate.data.lifetimes import BUCKET, expiry_after
 from quorate.data.session import Operation, Session
 from quorate.data.types import cells, counters, hashes, sorted_sets
+from quorate.dynamo.versions.record_types import Cells, CellValue
+from quorate.node.crdt.elements import COUNTER, HASH, SET, SORTED_SET, score_of, value_of, wrong_type
 
 TYPES: Final = {"hash": HASH, "set": SET, "sorted-set": SORTED_SET}
 _TEXT_TYPE: Final = "text/plain; charset=utf-8"

@@ -5,8 +5,8 @@ from __future__ import annotations
 from aiohttp import web
 
 from quorate.api.http.call import Call, ask, json_answer
-from quorate.core.documents import RingDocument, hints_document
-from quorate.core.ring.metadata import read_ring
+from quorate.dynamo.ring.metadata import read_ring
+from quorate.node.reports.documents import RingDocument, hints_document
 
 
 async def get_cluster(call: Call) -> web.StreamResponse:

@@ -19,14 +19,14 @@ from quorate.api.http.call import Call
 from quorate.api.http.preconditions import Tags, is_unchanged
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, overloaded
 from quorate.api.http.siblings import documents_of, send
-from quorate.core.buckets import needs_serialised
-from quorate.core.causality.context import decode_context, encode_context
-from quorate.core.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
-from quorate.core.errors import CallerError
-from quorate.core.record import Context
-from quorate.core.store import GetResult, PutResult
+from quorate.base.errors import CallerError
 from quorate.data import paged_reads
 from quorate.data.typed_values import siblings_of
+from quorate.dynamo.ring.buckets import needs_serialised
+from quorate.dynamo.versions.context import decode_context, encode_context
+from quorate.dynamo.versions.record import Context
+from quorate.node.crdt.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
+from quorate.node.store import GetResult, PutResult
 
 CONDITIONS: Final = ("If-Match", "If-None-Match", "If-Unmodified-Since")
 ATTEMPTS_MAX: Final = 8

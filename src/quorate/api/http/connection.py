@@ -29,7 +29,7 @@ from quorate.api.http import direct
 from quorate.api.http.heads import head_too_large
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, raw_answer
 from quorate.api.logins import Login
-from quorate.core import limits
+from quorate.base import limits
 
 if TYPE_CHECKING:
     from quorate.api.http.listener import HttpListener

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from multidict import CIMultiDict
 
-from quorate.core.limits import HTTP_FIELDS_MAX, KIB
+from quorate.base.limits import HTTP_FIELDS_MAX, KIB
 
 HEAD_BYTES_MAX: Final = 4 * KIB
 BODY_BYTES_MAX: Final = 12 * KIB

@@ -1,5 +1,5 @@
 """The JSON documents of requests and answers, as types: what is read is checked by them, and the OpenAPI document is
-made of them. Those in which the cluster tells of itself are in `core.documents`.
+made of them. Those in which the cluster tells of itself are in `node.reports.documents`.
 
 Names of buckets and keys are bytes. In JSON they are strings where they are UTF-8, and `{"base64": …}` where not: the
 usual case stays easy to read, and the rest is exact. (Escaping as in URLs was rejected: every reader would have to
@@ -13,9 +13,9 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from quorate.core.buckets import TTL_S_MAX, BucketProperties, Conflicts, Durability
-from quorate.core.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBERS_MAX, REGIONS_MAX, REPLICAS_MAX
-from quorate.core.ring.losses import Loss
+from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBERS_MAX, REGIONS_MAX, REPLICAS_MAX
+from quorate.dynamo.ring.buckets import TTL_S_MAX, BucketProperties, Conflicts, Durability
+from quorate.node.membership.plans.losses import Loss
 
 NAME_LENGTH_MAX = 256
 """Of a name or an id by which a member is called."""

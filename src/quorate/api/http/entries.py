@@ -19,13 +19,8 @@ from quorate.api.http.call import Call, json_answer, json_headers
 from quorate.api.http.documents import Name, Seconds, SiblingDocument, name_of
 from quorate.api.http.problems import Problem
 from quorate.api.http.siblings import documents_of, send
-from quorate.core.causality.context import decode_context, encode_context
-from quorate.core.cells import HASH, SET, SORTED_SET
-from quorate.core.errors import CallerError
-from quorate.core.key_summary import summary_of
-from quorate.core.limits import HTTP_DOCUMENT_BYTES_MAX
-from quorate.core.record import Sibling
-from quorate.core.store import KeysRequest, PutRequest
+from quorate.base.errors import CallerError
+from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX
 from quorate.data import entries
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key
@@ -35,6 +30,11 @@ from quorate.data.types import cells, expiry, lists
 from quorate.data.types.streams import access
 from quorate.data.types.streams import entries as stream_entries
 from quorate.data.types.streams.stored import parse_id
+from quorate.dynamo.versions.context import decode_context, encode_context
+from quorate.dynamo.versions.record import Sibling
+from quorate.node.crdt.elements import HASH, SET, SORTED_SET
+from quorate.node.reports.key_summary import summary_of
+from quorate.node.store import KeysRequest, PutRequest
 
 PREVIEW_BYTES: Final = 200
 ROWS_DEFAULT: Final = 100

@@ -17,12 +17,12 @@ from quorate.api.http.documents import Name, SiblingDocument, name_of
 from quorate.api.http.parameters import Parameter
 from quorate.api.http.problems import Problem
 from quorate.api.http.siblings import documents_of, send
-from quorate.core.causality.context import encode_context
-from quorate.core.indexes.declarations import feed_change
-from quorate.core.indexes.feeds import POLL_MS, Repeats
-from quorate.core.limits import HTTP_PIECE_BYTES
+from quorate.base.limits import HTTP_PIECE_BYTES
 from quorate.data import feeds
 from quorate.data.typed_values import siblings_of
+from quorate.dynamo.versions.context import encode_context
+from quorate.node.indexes.declarations import feed_change
+from quorate.node.indexes.feed_protocol import POLL_MS, Repeats
 
 EVENT_STREAM: Final = "text/event-stream"
 IDLE_POLLS: Final = 50

@@ -22,9 +22,9 @@ import ipaddress
 from collections.abc import Container, Iterable
 
 from quorate.api.http.problems import Problem
-from quorate.core.errors import CallerError
-from quorate.core.users import DEFAULT_USER
-from quorate.core.wire.address import split_address
+from quorate.base.errors import CallerError
+from quorate.net.address import split_address
+from quorate.node.users.users import DEFAULT_USER
 
 CHALLENGE = {"WWW-Authenticate": 'Basic realm="quorate", charset="UTF-8", Bearer realm="quorate"'}
 _HOSTS_REMEMBERED_MAX = 64

@@ -10,7 +10,7 @@ from aiohttp.http import RawRequestMessage
 from multidict import CIMultiDict, CIMultiDictProxy
 
 from quorate.api.http.problems import Problem
-from quorate.core import limits
+from quorate.base import limits
 
 _ABSOLUTE: Final = re.compile(r"https?://([^/?#@]+)/?((?<=/).*|\?.*|)", re.IGNORECASE | re.DOTALL)
 _LINE_BYTES: Final = len("  HTTP/1.1\r\n\r\n")

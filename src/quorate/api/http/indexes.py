@@ -12,10 +12,10 @@ from quorate.api.http.call import Call, ask, json_answer, json_headers
 from quorate.api.http.documents import RangeEntry, name_of
 from quorate.api.http.parameters import Parameter
 from quorate.api.http.siblings import documents_of, send
-from quorate.core.causality.context import encode_context
-from quorate.core.indexes.declarations import NAME_CHARACTERS_MAX, Index, IndexChange, IndexType
 from quorate.data import indexes
 from quorate.data.typed_values import siblings_of
+from quorate.dynamo.versions.context import encode_context
+from quorate.node.indexes.declarations import NAME_CHARACTERS_MAX, Index, IndexChange, IndexType
 
 INDEX = Parameter(
     "index", "path", "The name of an index.", {"type": "string", "minLength": 1, "maxLength": NAME_CHARACTERS_MAX},

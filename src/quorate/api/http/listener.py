@@ -44,17 +44,17 @@ from quorate.api.http.siblings import send
 from quorate.api.logins import NOBODY, WRONG, Login, Logins, Outcome, Refusal
 from quorate.api.timeouts import Timeouts
 from quorate.api.tls import lacks_certificate, take_in_more
-from quorate.core import limits
-from quorate.core.activity import Activity
-from quorate.core.admission.client_memory import ClientMemory
-from quorate.core.command_log import CommandLog
-from quorate.core.errors import CallerError
-from quorate.core.local_control import LocalControl
-from quorate.core.ports import Cancellable, Clock, Scheduler
-from quorate.core.store import Store
-from quorate.core.tables import BUCKET_PREFIX
+from quorate.base import limits
+from quorate.base.admission.client_memory import ClientMemory
+from quorate.base.errors import CallerError
+from quorate.base.ports import Cancellable, Clock, Scheduler
 from quorate.data.database import Database
 from quorate.data.rights import Need
+from quorate.node.buckets.table_names import BUCKET_PREFIX
+from quorate.node.reports.activity import Activity
+from quorate.node.reports.command_log import CommandLog
+from quorate.node.reports.local_control import LocalControl
+from quorate.node.store import Store
 
 if TYPE_CHECKING:
     from quorate.api.dynamodb.endpoint import Endpoint

@@ -10,7 +10,7 @@ from aiohttp import web
 from quorate.api.http.bodies import read_document
 from quorate.api.http.call import Call, answer_of, json_answer
 from quorate.api.http.problems import Problem
-from quorate.core.local_control import LocalAction, LocalNodes, LocalRefusal
+from quorate.node.reports.local_control import LocalAction, LocalNodes, LocalRefusal
 
 
 class EmptyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

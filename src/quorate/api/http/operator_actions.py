@@ -30,11 +30,11 @@ from quorate.api.http.documents import (
     WeightRequest,
 )
 from quorate.api.http.problems import Problem
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import check_bucket_name
-from quorate.core.ring.losses import Loss
-from quorate.core.ring.workers import called
-from quorate.core.store import Admin, Failure, MembershipChange, Remedy
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import check_bucket_name
+from quorate.node.membership.plans.losses import Loss
+from quorate.node.membership.workers import called
+from quorate.node.store import Admin, Failure, MembershipChange, Remedy
 
 ACCEPTED = 202
 _REFUSED = "refused"

@@ -20,11 +20,9 @@ import msgspec
 
 from quorate.api.arguments import cursor, integer_option, operation_id, prefix
 from quorate.api.http.preconditions import tags_of_read, tags_of_write, unix_seconds
-from quorate.core.buckets import TTL_S_MAX
-from quorate.core.causality.context import decode_context
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import check_bucket_name, check_key
-from quorate.core.limits import (
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import check_bucket_name, check_key
+from quorate.base.limits import (
     BUCKET_NAME_BYTES_MAX,
     CELL_NAME_BYTES_MAX,
     CONTEXT_TOKEN_BYTES_MAX,
@@ -34,9 +32,11 @@ from quorate.core.limits import (
     REPLICAS_MAX,
     REQUEST_TIMEOUT_MAX_MS,
 )
-from quorate.core.local_control import ACTIONS
-from quorate.core.store import AGE_MAX_MS
 from quorate.data.keys import check_cell_name
+from quorate.dynamo.ring.buckets import TTL_S_MAX
+from quorate.dynamo.versions.context import decode_context
+from quorate.node.reports.local_control import ACTIONS
+from quorate.node.store import AGE_MAX_MS
 
 Place = Literal["path", "query", "header"]
 Schema = dict[str, Any]

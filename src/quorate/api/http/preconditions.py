@@ -7,7 +7,7 @@ from datetime import UTC
 from email.utils import parsedate_to_datetime
 from typing import Final, NamedTuple
 
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 
 TAGS_MAX: Final = 64
 _TAG: Final = r'(W/)?"([^"\x00-\x20\x7f]*)"'

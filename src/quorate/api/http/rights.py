@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from quorate.api.http.problems import Problem
 from quorate.api.http.routing import Route
-from quorate.core.errors import Forbidden
-from quorate.core.users import Account
+from quorate.base.errors import Forbidden
 from quorate.data.rights import Need, require
+from quorate.node.users.users import Account
 
 NEEDS: Final[dict[str, Need]] = {
     **dict.fromkeys(("getValue", "getCell", "listKeys", "getRange", "getBucket", "getWhere"), Need.READ),

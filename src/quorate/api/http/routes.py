@@ -46,8 +46,9 @@ from quorate.api.http.documents import (
 )
 from quorate.api.http.problems import ProblemDocument
 from quorate.api.http.routing import Answer, Body, Route
-from quorate.core.activity import HistoryDocument, TopDocument
-from quorate.core.documents import (
+from quorate.node.indexes.queries import IndexesDocument
+from quorate.node.reports.activity import HistoryDocument, TopDocument
+from quorate.node.reports.documents import (
     ClusterDocument,
     HintsDocument,
     MembersDocument,
@@ -58,8 +59,7 @@ from quorate.core.documents import (
     TransfersDocument,
     WhereDocument,
 )
-from quorate.core.indexes.queries import IndexesDocument
-from quorate.core.local_control import LocalNodes
+from quorate.node.reports.local_control import LocalNodes
 
 _VALUE_HEADERS = ("Quorate-Context", "ETag", "Last-Modified")
 

@@ -7,8 +7,8 @@ from typing import Any
 from quorate.api.http.listener import HttpListener
 from quorate.api.http.routes import ROUTES
 from quorate.api.http.routing import Route
-from quorate.core.ports import Clock, Scheduler
-from quorate.core.store import Store
+from quorate.base.ports import Clock, Scheduler
+from quorate.node.store import Store
 
 
 class HttpServer(HttpListener):

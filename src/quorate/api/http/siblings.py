@@ -25,11 +25,11 @@ from quorate.api.http.call import JSON_TYPE, Call
 from quorate.api.http.documents import SiblingDocument, SiblingsDocument, timestamp
 from quorate.api.http.preconditions import byte_range, is_unchanged
 from quorate.api.http.problems import Problem
-from quorate.core.causality.context import encode_context
-from quorate.core.limits import HTTP_PIECE_BYTES
-from quorate.core.record import Context, Sibling
-from quorate.core.store import GetResult
+from quorate.base.limits import HTTP_PIECE_BYTES
 from quorate.data.typed_values import siblings_of
+from quorate.dynamo.versions.context import encode_context
+from quorate.dynamo.versions.record import Context, Sibling
+from quorate.node.store import GetResult
 
 MULTIPART_TYPE: Final = "multipart/mixed"
 CONTENT_TYPE_DEFAULT: Final = "application/octet-stream"

@@ -14,16 +14,16 @@ from quorate.api.http.call import Call
 from quorate.api.http.documents import Name, Seconds
 from quorate.api.http.problems import Problem
 from quorate.api.http.rights import check_right
-from quorate.core.causality.context import decode_context
-from quorate.core.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import check_bucket_name, check_key
-from quorate.core.limits import HTTP_DOCUMENT_BYTES_MAX, ISOLATED_KEYS_MAX
-from quorate.core.store import PutRequest
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import check_bucket_name, check_key
+from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX, ISOLATED_KEYS_MAX
 from quorate.data.conditional_writes import Condition, write_if
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.rights import Need
+from quorate.dynamo.versions.context import decode_context
+from quorate.node.crdt.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
+from quorate.node.store import PutRequest
 
 
 class ConditionDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

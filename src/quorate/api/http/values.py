@@ -19,14 +19,14 @@ from quorate.api.http.call import Call
 from quorate.api.http.conditions import is_conditional, unmet, write_if_met
 from quorate.api.http.problems import Problem
 from quorate.api.http.siblings import answer
-from quorate.core.causality.context import encode_context
-from quorate.core.record import Context
-from quorate.core.store import PutRequest, PutResult
 from quorate.data import paged_reads, typed_puts
 from quorate.data.keys import condition_of_context
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
 from quorate.data.typed_values import is_typed
+from quorate.dynamo.versions.context import encode_context
+from quorate.dynamo.versions.record import Context
+from quorate.node.store import PutRequest, PutResult
 
 _NO_BODY_MAX = 64 * 1024
 

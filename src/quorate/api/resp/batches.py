@@ -22,16 +22,16 @@ from quorate.api.resp.key_order import NO_KEYS
 from quorate.api.resp.parser import held_bytes_of
 from quorate.api.resp.pops import until_known
 from quorate.api.resp.waiting_commands import run_in_order
-from quorate.core import limits
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
-from quorate.core.record import Context
-from quorate.core.steps import Divided, finished
-from quorate.core.store import Failure
+from quorate.base import limits
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import split_name
+from quorate.base.steps import Divided, finished
 from quorate.data import slices
 from quorate.data.failures import CHANGING_KIND, NOT_SERVING
 from quorate.data.keys import Key
 from quorate.data.transactions.runner import WatchedKeyChanged
+from quorate.dynamo.versions.record import Context
+from quorate.node.store import Failure
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.rights import SOURCES
-from quorate.core.cells import LIST, STREAM
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import split_name
 from quorate.data.keys import STREAMS_NEED, Key, require_no_conflicts, require_writable
 from quorate.data.transactions.runner import INTERLEAVED
 from quorate.data.typed_values import MEDIA_TYPES
 from quorate.data.types.bitmaps import BITS_NEED
 from quorate.data.types.lists import LISTS_NEED
+from quorate.node.crdt.elements import LIST, STREAM
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

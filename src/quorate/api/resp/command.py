@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from quorate.api.arguments import INTEGER_DIGITS_MAX
 from quorate.api.resp import replies
 from quorate.api.resp.key_order import CHANGES, MEMBERS, NO_KEYS, READS, SETS, Ticket
-from quorate.core import databases
+from quorate.base import databases
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

@@ -38,15 +38,15 @@ from quorate.api.resp.queued_commands import Transaction
 from quorate.api.resp.rights import check_rights
 from quorate.api.resp.waiting_commands import run_in_order
 from quorate.api.tls import lacks_certificate, take_in_more
-from quorate.core import databases, limits
-from quorate.core.command_log import Usage
-from quorate.core.errors import CallerError, Overloaded
-from quorate.core.keyspace import split_name
-from quorate.core.record import Context
-from quorate.core.store import Failure, Store
-from quorate.core.users import NOTHING, Account
-from quorate.core.wire.age import FrameAge
+from quorate.base import databases, limits
+from quorate.base.errors import CallerError, Overloaded
+from quorate.base.keyspace import split_name
 from quorate.data.keys import Key
+from quorate.dynamo.versions.record import Context
+from quorate.net.age import FrameAge
+from quorate.node.reports.command_log import Usage
+from quorate.node.store import Failure, Store
+from quorate.node.users.users import NOTHING, Account
 
 if TYPE_CHECKING:
     from quorate.api.resp.listener import RespListener
@@ -93,7 +93,7 @@ class RespConnection:
         self.runs_alone = False  # Later commands wait: credentials are being judged, or a command on all keys runs.
         self.failed_logins = 0
         self.resp3 = False
-        self.database = 0  # See `core.databases`.
+        self.database = 0  # See `base.databases`.
         self._barrier: tuple[PendingReply, Callable[[], bytes]] | None = None  # See `after_earlier_commands`.
         self.client_release, self._former_names = server.presumed_release, server.first_release_names
         self.name, self.address = b"", ""

@@ -6,9 +6,9 @@ from typing import Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.options import NOT_SAID, TimeLimit
-from quorate.core.errors import Overloaded
-from quorate.core.ports import Clock
-from quorate.core.wire.age import FrameAge
+from quorate.base.errors import Overloaded
+from quorate.base.ports import Clock
+from quorate.net.age import FrameAge
 
 TOO_LATE: Final = "not done: timed out behind earlier commands for the same key on this connection"
 LATE: Final = replies.error("LATE", "not done: the command arrived after its TIMEOUT")

@@ -19,7 +19,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.api.resp.options import NOT_SAID, TimeLimit
-from quorate.core.keyspace import DEFAULT_BUCKET, canonical_name, split_name
+from quorate.base.keyspace import DEFAULT_BUCKET, canonical_name, split_name
 
 _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
 

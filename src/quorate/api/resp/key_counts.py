@@ -10,10 +10,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.core.bucket_sizes import BucketSize, SizesPage, SizesRequest
-from quorate.core.ports import Clock, Scheduler
-from quorate.core.steps import Wait, run
-from quorate.core.store import ClusterAdmin, Failure
+from quorate.base.ports import Clock, Scheduler
+from quorate.base.steps import Wait, run
+from quorate.node.reports.bucket_sizes import BucketSize, SizesPage, SizesRequest
+from quorate.node.store import ClusterAdmin, Failure
 
 VALID_MS: Final = 1_000
 VALID_MS_MAX: Final = 60_000

@@ -23,7 +23,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from quorate.core.users import NOTHING
+from quorate.node.users.users import NOTHING
 
 if TYPE_CHECKING:
     from quorate.api.resp.pending_replies import PendingReply

@@ -27,17 +27,17 @@ from quorate.api.resp.scripting.scripts import CHANNEL, Scripts
 from quorate.api.resp.subscriptions import Subscriptions
 from quorate.api.resp.topology import Topology
 from quorate.api.timeouts import Timeouts
-from quorate.core import limits
-from quorate.core.activity import Activity
-from quorate.core.admission.client_memory import ClientMemory
-from quorate.core.backups import Backups
-from quorate.core.command_log import CommandLog
-from quorate.core.compaction import Compactions
-from quorate.core.errors import CallerError
-from quorate.core.measures import Measures
-from quorate.core.ports import Cancellable, Clock, Scheduler
-from quorate.core.store import Store
+from quorate.base import limits
+from quorate.base.admission.client_memory import ClientMemory
+from quorate.base.errors import CallerError
+from quorate.base.measures import Measures
+from quorate.base.ports import Cancellable, Clock, Scheduler
 from quorate.data.database import Database
+from quorate.node.reports.activity import Activity
+from quorate.node.reports.command_log import CommandLog
+from quorate.node.reports.compaction import Compactions
+from quorate.node.restore.backups import Backups
+from quorate.node.store import Store
 
 _STALL_MS: Final = 150.0
 """A sweep that is later than this shows a stall of the node."""

@@ -9,14 +9,14 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from quorate.core import databases, steps
-from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
-from quorate.core.indexes.feeds import NOW, POLL_MS, Repeats
-from quorate.core.keyspace import canonical_name
-from quorate.core.limits import LIST_PAGE_KEYS_MAX
-from quorate.core.store import Failure
+from quorate.base import databases, steps
+from quorate.base.keyspace import canonical_name
+from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data import feeds
 from quorate.data.session import Session
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.node.indexes.feed_protocol import NOW, POLL_MS, Repeats
+from quorate.node.store import Failure
 
 if TYPE_CHECKING:
     from quorate.api.resp.listener import RespListener

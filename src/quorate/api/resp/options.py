@@ -6,17 +6,12 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from quorate.api.arguments import NOT_AN_INTEGER, Convert, integer, integer_option
-from quorate.core.byte_scans import DIGITS_MAX, decimal_in, index_of
-from quorate.core.databases import DATABASES
-from quorate.core.errors import CallerError
-from quorate.core.limits import (
-    ATTEMPT_FIRST,
-    ATTEMPT_MAX,
-    ATTEMPT_STEP_MS,
-    REQUEST_TIMEOUT_MAX_MS,
-)
-from quorate.core.numbers import number_of
-from quorate.core.store import AGE_MAX_MS, AGE_UNKNOWN, FIRST_ATTEMPT
+from quorate.base.byte_scans import DIGITS_MAX, decimal_in, index_of
+from quorate.base.databases import DATABASES
+from quorate.base.errors import CallerError
+from quorate.base.limits import ATTEMPT_FIRST, ATTEMPT_MAX, ATTEMPT_STEP_MS, REQUEST_TIMEOUT_MAX_MS
+from quorate.base.numbers import number_of
+from quorate.node.store import AGE_MAX_MS, AGE_UNKNOWN, FIRST_ATTEMPT
 
 INTEGER_MAX: Final = (1 << 63) - 1
 CLOCK_MAX_MS: Final = 10**15

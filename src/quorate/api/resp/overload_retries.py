@@ -15,10 +15,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from quorate.core.buckets import BucketProperties
-from quorate.core.limits import PIPELINE_PATIENCE_MS
-from quorate.core.store import Failure, GetRequest, LifetimeRequest, PutRequest, Store
-from quorate.core.transactions import Transactions
+from quorate.base.limits import PIPELINE_PATIENCE_MS
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.node.store import Failure, GetRequest, LifetimeRequest, PutRequest, Store
+from quorate.node.transactions.protocol import Transactions
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

@@ -24,8 +24,8 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from quorate.core.errors import CallerError
-from quorate.core.limits import (
+from quorate.base.errors import CallerError
+from quorate.base.limits import (
     COMMAND_ARGUMENTS_MAX,
     COMMAND_BYTES_MAX,
     CONTEXT_TOKEN_BYTES_MAX,

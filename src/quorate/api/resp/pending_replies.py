@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, TypeVar
 
 from quorate.api.resp import replies
 from quorate.api.resp.waiting_commands import finish
-from quorate.core.command_log import Usage
-from quorate.core.errors import CallerError
-from quorate.core.store import Admin, Failure
+from quorate.base.errors import CallerError
+from quorate.node.reports.command_log import Usage
+from quorate.node.store import Admin, Failure
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

@@ -6,7 +6,7 @@ back into its key. It is put back only if its pop is known to be done, so it is 
 A pop begins only when the earlier replies of its pipeline have left. Otherwise its element would wait behind them, and
 be lost if the client left.
 
-In an always-writable bucket, the store finds out the outcome (`node.serving.doubts`).
+In an always-writable bucket, the store finds out the outcome (`node.leases.in_doubt`).
 
 A transaction or script also waits for its outcome, but is never undone: other clients may have acted on its writes.
 """
@@ -20,14 +20,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar
 
 from quorate.api.resp.call import Call
-from quorate.core import limits, steps
-from quorate.core.record_types import Context
-from quorate.core.store import Failure
+from quorate.base import limits, steps
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import queues, strings
+from quorate.dynamo.versions.record_types import Context
+from quorate.node.store import Failure
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

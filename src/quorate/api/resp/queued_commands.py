@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from quorate.api.resp.parser import held_bytes_of
-from quorate.core import limits
-from quorate.core.errors import CallerError
+from quorate.base import limits
+from quorate.base.errors import CallerError
 
 
 class Transaction:

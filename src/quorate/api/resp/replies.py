@@ -15,9 +15,9 @@ from urllib.parse import quote_from_bytes
 
 import msgspec
 
-from quorate.core.errors import CallerError
-from quorate.core.limits import COMMAND_BYTES_MAX, ERROR_REPLY_BYTES_MAX
-from quorate.core.store import Failure
+from quorate.base.errors import CallerError
+from quorate.base.limits import COMMAND_BYTES_MAX, ERROR_REPLY_BYTES_MAX
+from quorate.node.store import Failure
 
 OK: Final = b"+OK\r\n"
 PONG: Final = b"+PONG\r\n"

@@ -22,12 +22,12 @@ from quorate.api.resp.command import Command
 from quorate.api.resp.key_order import NO_KEYS, READS, Ticket
 from quorate.api.resp.options import SCAN_OPTIONS, parse_options, transact_clauses
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, bucket_of
-from quorate.core import databases
-from quorate.core.errors import CallerError, Forbidden
-from quorate.core.keyspace import split_name
-from quorate.core.users import NO_ADMIN, Account
+from quorate.base import databases
+from quorate.base.errors import CallerError, Forbidden
+from quorate.base.keyspace import split_name
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.rights import Need, require
+from quorate.node.users.users import NO_ADMIN, Account
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

@@ -22,9 +22,9 @@ from typing import Final
 
 import msgspec
 
-from quorate.core.errors import CallerError
-from quorate.core.store import Store
+from quorate.base.errors import CallerError
 from quorate.data.session import Session
+from quorate.node.store import Store
 
 _NUMBER_BITS: Final = 53
 """JavaScript clients read no larger integers."""

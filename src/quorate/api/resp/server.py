@@ -11,11 +11,11 @@ from quorate.api.resp.commands.refused import refusal
 from quorate.api.resp.listener import RespListener
 from quorate.api.resp.rights import audited
 from quorate.api.timeouts import Timeouts
-from quorate.core import limits
-from quorate.core.admission.client_memory import ClientMemory
-from quorate.core.backups import Backups
-from quorate.core.ports import Clock, Scheduler
-from quorate.core.store import Store
+from quorate.base import limits
+from quorate.base.admission.client_memory import ClientMemory
+from quorate.base.ports import Clock, Scheduler
+from quorate.node.restore.backups import Backups
+from quorate.node.store import Store
 
 _COMMANDS: Final = CommandTable(audited(ALL_COMMANDS), COMMANDS_BEFORE_AUTHENTICATION, refusal)
 

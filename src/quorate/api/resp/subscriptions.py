@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Final
 from quorate.api.resp import replies
 from quorate.api.resp.liveness import keep_alive
 from quorate.api.resp.scan_cursors import CURSOR_CHANNEL
-from quorate.core import limits
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
-from quorate.core.users import ANY, Account
+from quorate.base import limits
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import split_name
 from quorate.data.glob import Glob, compile_glob, literal_prefix, matches
+from quorate.node.users.users import ANY, Account
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

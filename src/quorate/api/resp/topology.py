@@ -21,14 +21,14 @@ from __future__ import annotations
 
 import msgspec
 
-from quorate.core.keyspace import DEFAULT_BUCKET
-from quorate.core.limits import SLOTS
-from quorate.core.ring.metadata import read_ring
-from quorate.core.ring.preference import PreferenceLists
-from quorate.core.ring.regions import in_region, region_of
-from quorate.core.ring.ring import Member, Ring
-from quorate.core.ring.transition import Departed
-from quorate.core.store import Store
+from quorate.base.keyspace import DEFAULT_BUCKET
+from quorate.base.limits import SLOTS
+from quorate.dynamo.ring.metadata import read_ring
+from quorate.dynamo.ring.preference import PreferenceLists
+from quorate.dynamo.ring.regions import in_region, region_of
+from quorate.dynamo.ring.ring import Member, Ring
+from quorate.dynamo.ring.transition import Departed
+from quorate.node.store import Store
 
 _NODE_ID_DIGITS = 40
 

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from quorate.api.resp import replies
 from quorate.api.resp.deadlines import TOO_LATE
-from quorate.core import limits
-from quorate.core.store import Failure
+from quorate.base import limits
+from quorate.node.store import Failure
 
 if TYPE_CHECKING:
     from quorate.api.resp.command import Command

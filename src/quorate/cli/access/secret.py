@@ -12,13 +12,13 @@ from typing import Any
 
 import click
 
+from quorate.base.errors import StartupError
 from quorate.cli.common.confirmation import check_answerable, yes_option
 from quorate.cli.common.options import json_option, node_options
 from quorate.cli.common.paths import LocalPath
 from quorate.cli.connections.cluster_link import POLL_INTERVAL_S, ClusterLink, pause
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
 from quorate.cli.output.tables import show_document, show_line
-from quorate.core.errors import StartupError
 
 REMOVED = "a removed node that may still have writes to hand over"
 _WAY_BACK = (

@@ -15,14 +15,14 @@ from typing import Any, Final
 import click
 import msgspec
 
+from quorate.base.errors import CallerError
+from quorate.base.plain_text import printable
+from quorate.base.saved_text import saved_text
 from quorate.cli.common.options import node_options
 from quorate.cli.common.paths import LocalPath
 from quorate.cli.connections.link import Link
 from quorate.cli.output.tables import show_document
-from quorate.core.errors import CallerError
-from quorate.core.plain_text import printable
-from quorate.core.saved_text import saved_text
-from quorate.core.users import SALT_BYTES, UserChange, check_password, hash_random, hash_slowly
+from quorate.node.users.users import SALT_BYTES, UserChange, check_password, hash_random, hash_slowly
 from quorate.server.directory.json_files import reason
 
 GENERATED_BYTES: Final = 32

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import click
 
+from quorate.base.errors import CallerError, Unavailable
+from quorate.base.plain_text import printable
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Link
-from quorate.core.errors import CallerError, Unavailable
-from quorate.core.plain_text import printable
 
 
 def has_properties(link: Link, bucket: bytes) -> bool:

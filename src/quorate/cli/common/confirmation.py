@@ -24,7 +24,7 @@ def even_if_running_option(function: F) -> F:
 
 
 def remedy_options(function: F) -> F:
-    """The fields of a `core.store.Remedy`."""
+    """The fields of a `node.store.Remedy`."""
     function = click.option(
         "--accept-partial-transactions", is_flag=True, help="Continue even if transactions could remain half-applied."
     )(function)

@@ -13,7 +13,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from quorate.core.errors import OutcomeUnknown, Overloaded, Unavailable
+from quorate.base.errors import OutcomeUnknown, Overloaded, Unavailable
 
 PATIENCE_S_DEFAULT = 60.0
 ATTEMPT_MIN_S = 1.0

@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from quorate.base.errors import CallerError, OutcomeUnknown, QuorateError, Unavailable
+from quorate.base.keyspace import canonical_name, slot_of_name
 from quorate.cli.connections.tls import tls_context
 from quorate.cli.import_export.export_format import Value, read_value
 from quorate.cli.import_export.exporter import Stored
@@ -14,9 +16,7 @@ from quorate.client.asynchronous import Bucket
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import Command, Safety, encode
-from quorate.core.errors import CallerError, OutcomeUnknown, QuorateError, Unavailable
-from quorate.core.keyspace import canonical_name, slot_of_name
-from quorate.core.pages.members import TOO_LARGE_FOR_ONE_VALUE
+from quorate.node.pages.members import TOO_LARGE_FOR_ONE_VALUE
 
 _COUNTS = {"hash": b"HLEN", "list": b"LLEN", "set": b"SCARD", "sorted-set": b"ZCARD", "stream": b"XLEN"}
 _TOO_FEW = (

@@ -13,8 +13,8 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from quorate.base.errors import QuorateError, Unavailable
 from quorate.cli.connections.link import Link, PasswordRefused
-from quorate.core.errors import QuorateError, Unavailable
 
 PATIENCE_S = 60.0
 """How long a command that follows a change waits while no node responds."""

@@ -14,14 +14,14 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown, Overloaded, PeerError, QuorateError, Unavailable
+from quorate.base.keyspace import DEFAULT_BUCKET
+from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.cli.connections.tls import encrypted
 from quorate.client.connections.credentials import login_arguments
 from quorate.client.connections.sockets import Connection
 from quorate.client.policy.pauses import Pauses
 from quorate.client.wire.protocol import AttemptFailure, FailureKind, encode, failure_of_error
-from quorate.core.errors import CallerError, Forbidden, OutcomeUnknown, Overloaded, PeerError, QuorateError, Unavailable
-from quorate.core.keyspace import DEFAULT_BUCKET
-from quorate.core.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.server.directory.json_files import reason
 from quorate.server.settings.addresses import parse_address
 

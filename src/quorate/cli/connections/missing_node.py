@@ -10,7 +10,7 @@ import json
 from typing import Final
 
 from quorate.cli.connections.http import http_get
-from quorate.core.wire.address import join_address
+from quorate.net.address import join_address
 from quorate.server.cluster.identity import http_default
 from quorate.server.settings.addresses import LOOPBACK, parse_address
 from quorate.server.settings.own_addresses import is_this_machine

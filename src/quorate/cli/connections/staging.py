@@ -8,8 +8,8 @@ from typing import Any, Final
 
 import click
 
+from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
-from quorate.core.errors import QuorateError
 
 _COMMIT_PATIENCE_MS: Final = 300_000
 """Other regions may still be receiving the load."""

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from quorate.base.errors import CallerError, Unavailable
 from quorate.cli.common.paths import LocalPath
-from quorate.core.errors import CallerError, Unavailable
 
 if TYPE_CHECKING:
     from ssl import SSLContext  # Loading it takes as long as a get.

@@ -13,6 +13,7 @@ from typing import Any
 
 import click
 
+from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
 from quorate.cli.common.bucket_names import may_hold_keys
 from quorate.cli.common.confirmation import yes_option
 from quorate.cli.common.options import bucket_bytes, node_options
@@ -24,9 +25,8 @@ from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.descriptions import plan_text, quorum_text
 from quorate.cli.membership.transfers import watch_plan
 from quorate.cli.output.tables import printable_document, show_document, size_text
-from quorate.core.buckets import ALL_REGIONS, EACH, FOLLOW, BucketSettings
-from quorate.core.errors import CallerError, OutcomeUnknown, Unavailable
-from quorate.core.ring.succession import UNDER_WAY
+from quorate.dynamo.ring.buckets import ALL_REGIONS, EACH, FOLLOW, BucketSettings
+from quorate.node.membership.plans.succession import UNDER_WAY
 
 PLANS_MAX = 20
 """How many changes by others a command waits for."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from quorate.base.keyspace import ALL_BUCKETS
 from quorate.cli.common.bucket_names import warn_if_unknown
 from quorate.cli.common.confirmation import check_answerable, yes_option
 from quorate.cli.common.options import bucket_bytes, node_options
@@ -11,7 +12,6 @@ from quorate.cli.connections.link import Link
 from quorate.cli.connections.staging import force_option, warn_of_unreached
 from quorate.cli.exit_codes import ERROR
 from quorate.cli.output.tables import show_document
-from quorate.core.keyspace import ALL_BUCKETS
 
 all_option = click.option("--all", "every", is_flag=True, help="All buckets, as after `restore --replace`.")
 

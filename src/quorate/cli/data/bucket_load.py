@@ -15,6 +15,7 @@ from typing import Any, BinaryIO
 
 import click
 
+from quorate.base.errors import CallerError
 from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.common.paths import LocalPath
 from quorate.cli.common.retry import Patience
@@ -30,8 +31,7 @@ from quorate.cli.import_export.saved_files import STDIN, layout_options, open_sa
 from quorate.cli.import_export.table_rows import TableTarget
 from quorate.cli.import_export.table_streams import renew_streams
 from quorate.cli.output.tables import progress_bar, show_document
-from quorate.core.errors import CallerError
-from quorate.core.tables import BUCKET_PREFIX
+from quorate.node.buckets.table_names import BUCKET_PREFIX
 
 VERIFIED_TOGETHER = 2_048
 UNCHANGED = "The bucket is unchanged"

@@ -8,6 +8,8 @@ from typing import Any
 
 import click
 
+from quorate.base.errors import CallerError
+from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.cli.common.bucket_names import warn_if_unknown
 from quorate.cli.common.options import bucket_bytes, node_options, write_bytes
 from quorate.cli.common.paths import LocalPath
@@ -15,9 +17,7 @@ from quorate.cli.connections.link import Link
 from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
 from quorate.cli.output.tables import show_document
 from quorate.client.wire.feed_commands import unrepeated
-from quorate.core.errors import CallerError
-from quorate.core.indexes.feeds import NOW, POLL_MS, Repeats
-from quorate.core.limits import LIST_PAGE_KEYS_MAX
+from quorate.node.indexes.feed_protocol import NOW, POLL_MS, Repeats
 
 PATIENCE_MS = 10_000
 """How long `watch` repeats a request that the cluster cannot answer."""

@@ -7,12 +7,12 @@ from typing import Any
 
 import click
 
+from quorate.base.errors import CallerError
+from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.cli.common.options import bucket_bytes, node_options, write_bytes
 from quorate.cli.connections.link import Link
 from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
 from quorate.cli.output.tables import progress_bar, show_document, show_line, show_table, table_of
-from quorate.core.errors import CallerError
-from quorate.core.limits import LIST_PAGE_KEYS_MAX
 
 POLL_S = 0.2
 

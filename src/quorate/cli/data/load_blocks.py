@@ -1,4 +1,4 @@
-"""Writes and checks the plain rows of `bucket load` in blocks (`core.loaded_rows`).
+"""Writes and checks the plain rows of `bucket load` in blocks (`node.restore.loaded_rows`).
 
 The other rows are put one by one: collections, siblings and large values. A block does not replace such a put, so later
 rows of those keys are put as well. If the cluster refuses a block, or a replica misses one, all remaining rows are put:
@@ -18,14 +18,14 @@ from typing import Any, Final
 import msgspec
 from xxhash import xxh3_64_intdigest
 
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import canonical_name, slot_of_name
+from quorate.base.limits import BLOCK_BYTES_MAX, BLOCK_RECORDS_MAX, KIB
 from quorate.cli.common.retry import Patience
 from quorate.cli.connections.bulk_client import ClusterAccess
 from quorate.cli.import_export.rows import Rejected, Row
 from quorate.client.wire.protocol import Command, Safety, encode
-from quorate.core.causality.actor import EPOCH_BITS
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import canonical_name, slot_of_name
-from quorate.core.limits import BLOCK_BYTES_MAX, BLOCK_RECORDS_MAX, KIB
+from quorate.dynamo.versions.actor import EPOCH_BITS
 
 COLLECTION_TYPES: Final = "application/vnd.quorate."
 VALUE_BYTES_MAX: Final = 64 * KIB

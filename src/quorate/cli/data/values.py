@@ -13,15 +13,15 @@ from typing import IO, Any
 
 import click
 
+from quorate.base.errors import CallerError, ConditionNotMet
+from quorate.base.keyspace import canonical_name, check_tag, split_name
+from quorate.base.limits import COMMAND_BYTES_MAX, LIST_PAGE_KEYS_MAX
+from quorate.base.plain_text import operands, printable
 from quorate.cli.common.options import bucket_bytes, key_bytes, node_options, timeout_option, write_bytes
 from quorate.cli.connections.link import Link
 from quorate.cli.exit_codes import SIBLINGS, Ended, NotFound
 from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
-from quorate.core.buckets import TTL_S_MAX
-from quorate.core.errors import CallerError, ConditionNotMet
-from quorate.core.keyspace import canonical_name, check_tag, split_name
-from quorate.core.limits import COMMAND_BYTES_MAX, LIST_PAGE_KEYS_MAX
-from quorate.core.plain_text import operands, printable
+from quorate.dynamo.ring.buckets import TTL_S_MAX
 
 TEXT_TYPE = "text/plain; charset=utf-8"
 

@@ -16,6 +16,8 @@ from typing import Any, BinaryIO
 import click
 
 from quorate._platform import names_descriptor, names_stdout
+from quorate.base.errors import CallerError, Unavailable
+from quorate.base.plain_text import printable, printable_json
 from quorate.cli.common.bucket_names import has_properties, unknown_bucket
 from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.common.paths import LocalPath
@@ -36,9 +38,7 @@ from quorate.cli.import_export.table_rows import TableTarget
 from quorate.cli.import_export.table_streams import renew_streams
 from quorate.cli.import_export.whole_export import WholeExport
 from quorate.cli.output.tables import progress_bar
-from quorate.core.errors import CallerError, Unavailable
-from quorate.core.plain_text import printable, printable_json
-from quorate.core.tables import BUCKET_PREFIX
+from quorate.node.buckets.table_names import BUCKET_PREFIX
 
 REDIS_SCHEMES = ("redis://", "rediss://", "valkey://", "valkeys://")
 _NO_TTL = (

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from itertools import islice, pairwise
 from typing import NamedTuple
 
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 
 HEAD_BYTES_MAX = 1024 * 1024
 TITLE_ROWS_MAX = 30

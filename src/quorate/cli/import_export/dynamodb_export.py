@@ -18,8 +18,8 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from quorate.core.errors import CallerError
-from quorate.core.limits import MIB
+from quorate.base.errors import CallerError
+from quorate.base.limits import MIB
 
 SUMMARY: Final = "manifest-summary.json"
 FILES: Final = "manifest-files.json"

@@ -10,11 +10,11 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import check_key
 from quorate.cli.import_export.export_format import JSON_TYPE, Value
 from quorate.cli.import_export.rows import BYTE_ORDER_MARK, ROW_BYTES_MAX, LineRows, Rows
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import check_key
-from quorate.core.tables.values import SCALARS, SETS, Item, checked_item, kind_of
+from quorate.data.tables.values import SCALARS, SETS, Item, checked_item, kind_of
 
 
 class _Line(msgspec.Struct, forbid_unknown_fields=True):

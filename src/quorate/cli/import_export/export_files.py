@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from quorate._platform import names_descriptor, sync_file
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from quorate.server.directory.json_files import reason
 
 

@@ -27,8 +27,8 @@ from typing import Annotated
 
 import msgspec
 
-from quorate.core.errors import CallerError, NewerFormat
-from quorate.core.keyspace import check_key
+from quorate.base.errors import CallerError, NewerFormat
+from quorate.base.keyspace import check_key
 
 JSON_TYPE = "application/json"
 EXPORT_FORMAT = 3

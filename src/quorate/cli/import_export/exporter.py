@@ -13,11 +13,11 @@ from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
+from quorate.base.errors import CallerError
+from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.cli.common.retry import Patience
 from quorate.cli.import_export.export_format import Value, read_value, write_line
-from quorate.core.errors import CallerError
-from quorate.core.limits import LIST_PAGE_KEYS_MAX
-from quorate.core.pages.members import TOO_LARGE_FOR_ONE_VALUE
+from quorate.node.pages.members import TOO_LARGE_FOR_ONE_VALUE
 
 CONCURRENCY_DEFAULT = 64
 

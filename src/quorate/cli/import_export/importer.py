@@ -27,18 +27,18 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
+from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown
+from quorate.base.limits import MIB, VALUE_BYTES_MAX_DEFAULT
 from quorate.cli.common.retry import Patience
 from quorate.cli.import_export.export_format import Value
 from quorate.cli.import_export.halves import halves
 from quorate.cli.import_export.journal import FirstPart, Journal, Progress
 from quorate.cli.import_export.lifetimes import renewed
 from quorate.cli.import_export.rows import Rejected, Row, Rows
-from quorate.core.causality.context import decode_context, encode_context
-from quorate.core.changes import NOT_CONTINUED
-from quorate.core.errors import CallerError, Forbidden, OutcomeUnknown
-from quorate.core.limits import MIB, VALUE_BYTES_MAX_DEFAULT
-from quorate.core.operations import FORGOTTEN
-from quorate.core.record import Context
+from quorate.dynamo.versions.context import decode_context, encode_context
+from quorate.dynamo.versions.record import Context
+from quorate.node.crdt.changes import NOT_CONTINUED
+from quorate.node.retries.operations import FORGOTTEN
 
 CONCURRENCY_DEFAULT = 64
 CONCURRENCY_MAX = 1024

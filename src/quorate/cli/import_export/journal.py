@@ -17,8 +17,8 @@ from typing import BinaryIO
 import msgspec
 
 from quorate._platform import sync_file
+from quorate.base.errors import CallerError, StartupError
 from quorate.cli.import_export.rows import Rejected
-from quorate.core.errors import CallerError, StartupError
 from quorate.server.directory.json_files import read_as, reason, write_document
 
 _FINGERPRINT_BYTES = 64 * 1024

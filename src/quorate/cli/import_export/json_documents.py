@@ -9,7 +9,7 @@ from typing import BinaryIO
 
 import msgspec
 
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 
 _READ_BYTES = 256 * 1024
 _SPACE = re.compile("[ \t\r\n\x1e\ufeff]*")

@@ -25,11 +25,11 @@ from typing import Any, BinaryIO
 import msgspec
 from msgspec.structs import replace
 
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import check_key
+from quorate.base.limits import CELLS_BYTES_MAX, RECORD_BYTES_MAX, VALUE_BYTES_MAX_DEFAULT
 from quorate.cli.import_export.csv_header import HEAD_BYTES_MAX, Layout, find_header
 from quorate.cli.import_export.export_format import JSON_TYPE, Value, read_line, refuse_newer_export, shows_lifetimes
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import check_key
-from quorate.core.limits import CELLS_BYTES_MAX, RECORD_BYTES_MAX, VALUE_BYTES_MAX_DEFAULT
 
 ROW_BYTES_MAX = 2 * VALUE_BYTES_MAX_DEFAULT
 """Of one row in a file of another program. Memory is never taken for more."""

@@ -25,12 +25,12 @@ from typing import Any, BinaryIO, TypeVar, cast
 import click
 import msgspec
 
+from quorate.base.errors import CallerError
+from quorate.base.saved_text import encoding_of
 from quorate.cli.import_export import dynamodb_export
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.json_documents import write_lines
 from quorate.cli.import_export.rows import BYTE_ORDER_MARK, EXPORT_ROW_BYTES_MAX, ROW_BYTES_MAX, is_csv
-from quorate.core.errors import CallerError
-from quorate.core.saved_text import encoding_of
 from quorate.server.directory.json_files import reason
 
 STDIN = Path("-")

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
+from quorate.base.errors import CallerError
 from quorate.cli.common.paths import is_same_file
-from quorate.core.errors import CallerError
 
 REJECTS_SHOWN_MAX = 10
 

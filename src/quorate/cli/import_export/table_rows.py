@@ -17,22 +17,22 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import canonical_name
+from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.cli.connections.link import Link
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.dynamodb_rows import begins_with_item
 from quorate.cli.import_export.export_format import JSON_TYPE, Value
 from quorate.cli.import_export.rows import CsvRows, ExportRows, LineRows, Row, Rows, is_csv, open_export
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import canonical_name
-from quorate.core.limits import REQUEST_TIMEOUT_MAX_MS
-from quorate.core.tables import BUCKET_PREFIX
-from quorate.core.tables.numbers import canonical
-from quorate.core.tables.table import DESCRIPTION_KEY, Table, check_size
-from quorate.core.tables.values import checked_item
+from quorate.data.tables.numbers import canonical
+from quorate.data.tables.table import DESCRIPTION_KEY, Table, check_size
+from quorate.data.tables.values import checked_item
+from quorate.node.buckets.table_names import BUCKET_PREFIX
 
 _decode: Final = msgspec.json.Decoder(dict[str, Any], float_hook=Decimal).decode
 _KEY_OF_A_TABLE: Final = re.compile(rb"[ir][0-9a-f]{4}\{|s\d+\.")
-"""How the keys of items, receipts and stream records begin (`core.tables.table`)."""
+"""How the keys of items, receipts and stream records begin (`data.tables.table`)."""
 
 
 class TableTarget:

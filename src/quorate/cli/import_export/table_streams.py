@@ -13,12 +13,13 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from quorate.base.errors import Unavailable
+from quorate.base.keyspace import canonical_name
+from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.cli.connections.link import Link
-from quorate.core.errors import Unavailable
-from quorate.core.keyspace import canonical_name
-from quorate.core.limits import REQUEST_TIMEOUT_MAX_MS
-from quorate.core.tables import BUCKET_PREFIX, limits
-from quorate.core.tables.table import DESCRIPTION_KEY, JSON_TYPE, Stream, Table
+from quorate.data.tables import limits
+from quorate.data.tables.table import DESCRIPTION_KEY, JSON_TYPE, Stream, Table
+from quorate.node.buckets.table_names import BUCKET_PREFIX
 
 _ATTEMPTS: Final = 20
 

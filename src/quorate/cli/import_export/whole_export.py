@@ -1,6 +1,6 @@
 """The export of a `conflicts=none` bucket, which has every transaction whole or not at all.
 
-It reads a snapshot (`core.snapshots`), and starts again if the node loses it.
+It reads a snapshot (`node.transactions.snapshots`), and starts again if the node loses it.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, BinaryIO, Final
 
+from quorate.base.errors import CallerError, Forbidden, Overloaded, QuorateError, Unavailable
 from quorate.cli.common.retry import Patience
 from quorate.cli.connections.bulk_client import ClusterAccess, old_nodes_refused
 from quorate.cli.connections.link import Link
 from quorate.cli.import_export.export_format import marked, read_value, write_line
 from quorate.cli.import_export.exporter import lines_in_parts
-from quorate.core.errors import CallerError, Forbidden, Overloaded, QuorateError, Unavailable
 
 ACCEPT: Final = "add --accept-partial-transactions"
 _SNAPSHOTS_MAX: Final = 10

@@ -12,7 +12,7 @@ import click
 from quorate.cli.common.options import node_options
 from quorate.cli.connections.link import Link
 from quorate.cli.output.tables import show_document, show_table, size_text, table_of
-from quorate.core.documents import hints_document
+from quorate.node.reports.documents import hints_document
 
 
 @click.command("hints", epilog="\b\nExamples:\n  quorate hints\n  quorate hints --json | jq .hints")

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from quorate.base.keyspace import canonical_name
 from quorate.cli.common.options import bucket_bytes, key_bytes, node_options
 from quorate.cli.connections.link import Link
 from quorate.cli.exit_codes import ERROR, OK
@@ -17,7 +18,6 @@ from quorate.cli.output.json_values import iso_time
 from quorate.cli.output.regions import cell, column, print_regions
 from quorate.cli.output.tables import show_document, show_line, show_table, table_of
 from quorate.compat.levels import FIRST_LEVEL
-from quorate.core.keyspace import canonical_name
 
 if TYPE_CHECKING:
     from rich.table import Table

@@ -13,7 +13,7 @@ from rich.text import Text
 
 from quorate.cli.output.hosts import addresses_text
 from quorate.cli.output.tables import coloured_state, duration_text
-from quorate.core.ring.workers import by_host
+from quorate.node.membership.workers import by_host
 
 Document = dict[str, Any]
 COLUMNS = (

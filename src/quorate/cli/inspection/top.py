@@ -7,12 +7,12 @@ from typing import Any, Final
 
 import click
 
+from quorate.base.plain_text import printable_line
 from quorate.cli.common.options import node_options
 from quorate.cli.connections.cluster_link import pause
 from quorate.cli.connections.link import Link
 from quorate.cli.output.tables import show_document, show_line, show_table, size_text, table_of
-from quorate.core.activity import TOP_MAX
-from quorate.core.plain_text import printable_line
+from quorate.node.reports.activity import TOP_MAX
 
 COMMAND_CHARACTERS_MAX: Final = 100
 _LISTS: Final = ("hot_keys", "large_keys", "slow_commands")

@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 import click
 import msgspec
 
+from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
 from quorate.cli.common.confirmation import (
     check_answerable,
     even_if_running_option,
@@ -32,8 +33,7 @@ from quorate.cli.membership.descriptions import is_granted, plan_text, summary_t
 from quorate.cli.membership.plan_tables import print_plan
 from quorate.cli.membership.transfers import print_transfers, watch_plan
 from quorate.cli.output.tables import show_document
-from quorate.core.errors import CallerError, OutcomeUnknown, Unavailable
-from quorate.core.store import FIXED_REGION, NO_REMEDY, Remedy
+from quorate.node.store import FIXED_REGION, NO_REMEDY, Remedy
 
 PLANS_MAX = 20
 """So often a plan is made again because the ring has changed in between."""

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from quorate.base.plain_text import printable_line
 from quorate.cli.output.tables import duration_text, size_text
-from quorate.core.plain_text import printable_line
-from quorate.core.ring.workers import split_worker_name
+from quorate.node.membership.workers import split_worker_name
 
 RANGES_LENGTH_MAX = 40
 BUCKETS_SHOWN_MAX = 3
@@ -138,7 +138,7 @@ def is_granted(change: dict[str, Any], plan: dict[str, Any], document: dict[str,
 
 
 def _is_called(member: dict[str, Any], name: str) -> bool:
-    """True if `name` refers to this member (`core.ring.workers.called`)."""
+    """True if `name` refers to this member (`node.membership.workers.called`)."""
     host_name, _ = split_worker_name(member["name"]) or (member["name"], 0)
     return name in (member["name"], member["id"], host_name) or host_name.startswith(f"{name}.")
 

@@ -13,6 +13,7 @@ from typing import Any
 import click
 import msgspec
 
+from quorate.base.errors import CallerError
 from quorate.cli.common.confirmation import (
     check_answerable,
     even_if_running_option,
@@ -23,10 +24,9 @@ from quorate.cli.common.options import node_options
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.exit_codes import ERROR
 from quorate.cli.membership.transfers import print_transfers
-from quorate.core.errors import CallerError
-from quorate.core.ring.ring import Member
-from quorate.core.ring.workers import called
-from quorate.core.store import NO_REMEDY, Remedy
+from quorate.dynamo.ring.ring import Member
+from quorate.node.membership.workers import called
+from quorate.node.store import NO_REMEDY, Remedy
 
 WORD = "lost"
 ID_DIGITS_MIN = 6

@@ -1,4 +1,4 @@
-"""level show, level raise: the last step of an upgrade (`core.feature_level`)."""
+"""level show, level raise: the last step of an upgrade (`base.feature_level`)."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from typing import Any
 
 import click
 
+from quorate.base.errors import CallerError
 from quorate.cli.common.confirmation import check_answerable, yes_option
 from quorate.cli.common.options import node_options
 from quorate.cli.connections.link import Link
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.inspection.problems import names_text
 from quorate.cli.output.tables import show_document, show_line
-from quorate.core.errors import CallerError
 
 
 @click.group("level", epilog="\b\nExamples:\n  quorate level show\n  quorate level raise")

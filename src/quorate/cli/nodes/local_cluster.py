@@ -22,14 +22,14 @@ from pathlib import Path
 
 import msgspec
 
+from quorate.base.errors import StartupError
+from quorate.base.plain_text import shell_word
 from quorate.cli.common.program_name import program_name
 from quorate.cli.nodes.supervisor import NodeSpec
-from quorate.core.buckets import Conflicts
-from quorate.core.errors import StartupError
-from quorate.core.plain_text import shell_word
-from quorate.core.ring.ring import Member
-from quorate.core.ring.workers import by_host, worker_name
-from quorate.core.wire.address import join_address, split_address
+from quorate.dynamo.ring.buckets import Conflicts
+from quorate.dynamo.ring.ring import Member
+from quorate.net.address import join_address, split_address
+from quorate.node.membership.workers import by_host, worker_name
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, read_cluster_file, write_cluster_file
 from quorate.server.cluster.identity import HTTP_OFFSET
 from quorate.server.configuration import EngineName, check_grace, check_partitions

@@ -8,9 +8,9 @@ from typing import Any
 
 import click
 
+from quorate.base.limits import WORKERS_MAX
 from quorate.cli.common.options import cluster_password_option
 from quorate.cli.common.paths import LocalPath
-from quorate.core.limits import WORKERS_MAX
 from quorate.server.configuration import NodeConfiguration, load_configuration
 from quorate.server.directory.worker_directory import WORKERS_FILE
 

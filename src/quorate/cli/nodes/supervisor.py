@@ -59,7 +59,7 @@ class RunOptions(msgspec.Struct, frozen=True):
     log_format: str = "text"
     """Lines on stderr are `text`, with the node's name before them, or `json`, which has it in it."""
     controlled: bool = False
-    """Clients may ask a node to have the others paused, killed, started (see `core.local_control`)."""
+    """Clients may ask a node to have the others paused, killed, started (see `node.reports.local_control`)."""
 
 
 class Child:

@@ -1,4 +1,4 @@
-"""Injects the faults that clients request through a node of `quorate up` (`core.local_control`).
+"""Injects the faults that clients request through a node of `quorate up` (`node.reports.local_control`).
 
 Processes are controlled with signals. A node cuts its own connections, because doing so from outside would need special
 privileges. Only processes that `up` started are affected.
@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from quorate.core.local_control import ACTIONS, MAY_FOLLOW, LocalNode, LocalNodes, LocalRefusal, LocalState
+from quorate.node.reports.local_control import ACTIONS, MAY_FOLLOW, LocalNode, LocalNodes, LocalRefusal, LocalState
 
 END_TIMEOUT_S = 5.0
 """How long a killed process may take to be gone."""

@@ -31,13 +31,13 @@ from typing import Any
 
 import click
 
+from quorate.base.errors import StartupError
+from quorate.base.plain_text import shell_word
 from quorate.cli.common.program_name import program_name
 from quorate.cli.nodes.supervisor import Child, NodeSpec, RunOptions, Supervisor
 from quorate.cli.output.hosts import host_lines
-from quorate.core.errors import StartupError
-from quorate.core.plain_text import shell_word
-from quorate.core.ring.workers import worker_name
-from quorate.core.wire.address import PORT_MAX, join_address
+from quorate.net.address import PORT_MAX, join_address
+from quorate.node.membership.workers import worker_name
 from quorate.server.cluster.cluster_file import mark_served, read_cluster_file, write_cluster_file
 from quorate.server.cluster.identity import (
     NAME_DEFAULT,

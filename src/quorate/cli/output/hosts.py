@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from quorate.core.errors import CallerError
-from quorate.core.wire.address import join_address, split_address
+from quorate.base.errors import CallerError
+from quorate.net.address import join_address, split_address
 
 
 def host_lines(hosts: Sequence[tuple[str, Sequence[Mapping[str, str]]]]) -> list[str]:

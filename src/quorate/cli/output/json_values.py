@@ -8,7 +8,7 @@ import sys
 from datetime import UTC, datetime
 from typing import Any
 
-from quorate.core.plain_text import printable_json, printable_line
+from quorate.base.plain_text import printable_json, printable_line
 
 
 def json_line(document: Any, indent: int | None = None) -> bytes:

@@ -1,7 +1,8 @@
 """Shortens long host names on screen by removing their common suffix.
 
 Names such as quorate-17.quorate.production.svc.cluster.local would fill a table. Commands that take a node name also
-accept the short one (`core.ring.workers`). Commands in `backquotes` stay unchanged, because they may contain addresses.
+accept the short one (`node.membership.workers`). Commands in `backquotes` stay unchanged, because they may contain
+addresses.
 """
 
 from __future__ import annotations

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from quorate.base.plain_text import printable, printable_line
 from quorate.cli.output.short_names import shortened
-from quorate.core.plain_text import printable, printable_line
 
 if TYPE_CHECKING:
     from rich.table import Table

@@ -15,6 +15,8 @@ from typing import Any, Final
 
 import click
 
+from quorate.base.errors import CallerError, Forbidden, NewerFormat, QuorateError
+from quorate.base.plain_text import printable
 from quorate.cli.common.options import json_option, node_options
 from quorate.cli.common.paths import LocalPath
 from quorate.cli.connections.cluster_link import pause
@@ -22,11 +24,9 @@ from quorate.cli.connections.link import Link
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE, NotFound
 from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text, table_of
 from quorate.cli.recovery.transaction_pause import transactions_paused
-from quorate.core.backups import ID_FORMAT, KEEP_MAX
-from quorate.core.errors import CallerError, Forbidden, NewerFormat, QuorateError
-from quorate.core.plain_text import printable
-from quorate.core.ring.coverage import straddles_conversion, uncovered_partitions
-from quorate.core.ring.region_changes import buckets_elsewhere
+from quorate.node.membership.plans.region_changes import buckets_elsewhere
+from quorate.node.restore.backups import ID_FORMAT, KEEP_MAX
+from quorate.node.restore.coverage import straddles_conversion, uncovered_partitions
 from quorate.server.backups.parts import Backup, backup_ids, chosen_backup, decode_metadata, read_backup, verify
 
 NODES_AT_ONCE: Final = 1_024

@@ -7,11 +7,11 @@ from typing import Any
 
 import click
 
+from quorate.base.errors import CallerError, Forbidden, QuorateError
 from quorate.cli.common.options import node_options
 from quorate.cli.connections.link import Link
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
 from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text, table_of
-from quorate.core.errors import CallerError, Forbidden, QuorateError
 
 
 @click.command("compact", epilog="\b\nExamples:\n  quorate compact\n  quorate compact n2 --json | jq .freed_bytes")

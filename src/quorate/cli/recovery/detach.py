@@ -10,7 +10,7 @@ import click
 from quorate.cli.common.confirmation import check_answerable, yes_option
 from quorate.cli.common.paths import LocalPath
 from quorate.cli.exit_codes import ERROR
-from quorate.core.wire.address import split_address
+from quorate.net.address import split_address
 
 
 @click.command(

@@ -12,12 +12,12 @@ from typing import Any, Final
 
 import click
 
-from quorate.core.backups import ID_FORMAT
-from quorate.core.errors import CallerError
-from quorate.core.merged_backups import Source
-from quorate.core.plain_text import printable
-from quorate.core.ring.metadata import ClusterMetadata
-from quorate.core.ring.partial_transactions import some_listed
+from quorate.base.errors import CallerError
+from quorate.base.plain_text import printable
+from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.node.restore.backups import ID_FORMAT
+from quorate.node.restore.merged_backups import Source
+from quorate.node.transactions.partial_transactions import some_listed
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.verification import BUCKETS_LISTED_MAX
 
@@ -107,7 +107,8 @@ def check_deletes_are_known(
 
 
 class Sources:
-    """Where the records of each bucket come from (`core.merged_backups`). `states`: each member's, as in `LeftOut`."""
+    """Where the records of each bucket come from (`node.restore.merged_backups`). `states`: each member's, as in
+    `LeftOut`."""
 
     def __init__(self, backup: Backup, states: Sequence[dict[str, Any]]) -> None:
         self._backed_up = backup.newest.cluster()

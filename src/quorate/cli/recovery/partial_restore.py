@@ -1,6 +1,6 @@
 """Refuse a restore that could load part of a transaction.
 
-Each key that a transaction wrote together with others has a trace (`core.transaction_traces`). So only buckets with
+Each key that a transaction wrote together with others has a trace (`node.transactions.traces`). So only buckets with
 traces in the backup matter. Feature level 2 left none, so all its `conflicts=none` buckets count as having them.
 """
 
@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from quorate.base.errors import CallerError
 from quorate.cli.recovery.merged_buckets import LeftOut
-from quorate.core.errors import CallerError
-from quorate.core.record import decode_record
-from quorate.core.record_types import NO_BALLOT
-from quorate.core.registers import encode_register, trace_in
-from quorate.core.ring.partial_transactions import some_listed
-from quorate.core.transaction_traces import ACROSS_BUCKETS, ANY
+from quorate.dynamo.versions.record import decode_record
+from quorate.dynamo.versions.record_types import NO_BALLOT
+from quorate.node.consensus.registers import encode_register, trace_in
+from quorate.node.transactions.partial_transactions import some_listed
+from quorate.node.transactions.traces import ACROSS_BUCKETS, ANY
 from quorate.server.backups.parts import Backup
 
 

@@ -15,12 +15,12 @@ from typing import Any
 
 import click
 
+from quorate.base.errors import Forbidden, QuorateError, Unavailable
 from quorate.cli.common.bucket_names import warn_if_unknown
 from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.connections.link import Link
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
 from quorate.cli.output.tables import progress_bar, show_document, show_table, table_of
-from quorate.core.errors import Forbidden, QuorateError, Unavailable
 
 RUNNING = ("verifying", "comparing")
 

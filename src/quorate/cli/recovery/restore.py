@@ -20,6 +20,16 @@ from typing import Any, Final, NamedTuple
 
 import click
 
+from quorate.base.errors import CallerError, Unavailable
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
+from quorate.base.keyspace import canonical_name, slot_of_name, split_name, split_storage_key
+from quorate.base.limits import (
+    REQUEST_TIMEOUT_MAX_MS,
+    RESTORE_BATCH_BYTES_MAX,
+    RESTORE_BATCH_RECORDS_MAX,
+    RESTORE_RECORD_BYTES_MAX,
+)
+from quorate.base.plain_text import printable
 from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.common.paths import LocalPath
 from quorate.cli.common.retry import Patience
@@ -45,20 +55,10 @@ from quorate.cli.recovery.restored_users import restore_users
 from quorate.cli.recovery.write_hold import buckets_to_hold, present_conflicts, writes_held
 from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.compat.levels import FIRST_LEVEL
-from quorate.core.buckets import BucketSettings
-from quorate.core.errors import CallerError, Unavailable
-from quorate.core.feature_level import FEATURE_LEVEL_MIN
-from quorate.core.keyspace import canonical_name, slot_of_name, split_name, split_storage_key
-from quorate.core.limits import (
-    REQUEST_TIMEOUT_MAX_MS,
-    RESTORE_BATCH_BYTES_MAX,
-    RESTORE_BATCH_RECORDS_MAX,
-    RESTORE_RECORD_BYTES_MAX,
-)
-from quorate.core.merged_backups import Source
-from quorate.core.pages.layout import roots_in
-from quorate.core.plain_text import printable
-from quorate.core.tables.table import DESCRIPTION_KEY
+from quorate.data.tables.table import DESCRIPTION_KEY
+from quorate.dynamo.ring.buckets import BucketSettings
+from quorate.node.pages.layout import roots_in
+from quorate.node.restore.merged_backups import Source
 from quorate.server.backups.parts import Backup, chosen_backup
 from quorate.server.backups.reader import BackupReader
 from quorate.server.backups.verification import BUCKETS_LISTED_MAX
@@ -360,7 +360,7 @@ class _Loader:
         self.count = 0
         """Records that the cluster has stored."""
         self.outcomes: Counter[str] = Counter()
-        """Of `core.restored_keys`."""
+        """Of `node.restore.restored_keys`."""
         self.displaced = 0
         """Keys with another value than the backup's, in buckets that must be whole."""
         self.too_large = 0

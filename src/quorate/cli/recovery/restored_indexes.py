@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import click
 
+from quorate.base.errors import CallerError
+from quorate.base.plain_text import printable
 from quorate.cli.connections.link import Link
-from quorate.core.errors import CallerError
-from quorate.core.indexes.declarations import IndexTable
-from quorate.core.plain_text import printable
+from quorate.node.indexes.declarations import IndexTable
 
 
 def restore_indexes(table: IndexTable, source: bytes, target: bytes, node: str, password: str | None) -> None:

@@ -19,12 +19,12 @@ from typing import Any, Final
 import click
 from msgspec.structs import asdict, replace
 
+from quorate.base.errors import CallerError
+from quorate.base.plain_text import operands, printable
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.data.bucket import changed, property_texts
 from quorate.cli.membership.transfers import watch_plan
-from quorate.core.buckets import DEFAULTS, NOTHING_SET, BucketSettings, BucketTable
-from quorate.core.errors import CallerError
-from quorate.core.plain_text import operands, printable
+from quorate.dynamo.ring.buckets import DEFAULTS, NOTHING_SET, BucketSettings, BucketTable
 
 _QUORUM: Final = ("n", "r", "w")
 _OTHERS: Final = ("conflicts", "ttl", "durability", "strict")

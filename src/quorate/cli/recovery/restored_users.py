@@ -8,7 +8,7 @@ import click
 import msgspec
 
 from quorate.cli.connections.link import Link
-from quorate.core.users import DIGEST_BYTES, SALT_BYTES, PasswordHash, UserChange, Users
+from quorate.node.users.users import DIGEST_BYTES, SALT_BYTES, PasswordHash, UserChange, Users
 
 
 def restore_users(users: Users, link: Link) -> list[str]:

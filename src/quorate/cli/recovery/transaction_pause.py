@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
+from quorate.base.errors import CallerError, Forbidden, QuorateError
 from quorate.cli.connections.link import Link
-from quorate.core.errors import CallerError, Forbidden, QuorateError
 
 _REPLY_TIMEOUT_S: Final = 3.0
 """Less than a pause lasts, so that one silent node does not let it lapse on the others."""

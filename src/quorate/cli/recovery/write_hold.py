@@ -1,4 +1,4 @@
-"""Keeps clients from writing while a backup is loaded (`node.serving.write_holds`)."""
+"""Keeps clients from writing while a backup is loaded (`node.restore.write_holds`)."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from typing import Any, Final
 
 import click
 
+from quorate.base.errors import CallerError, QuorateError
 from quorate.cli.connections.link import Link
-from quorate.core.errors import CallerError, QuorateError
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.verification import BUCKETS_LISTED_MAX
 

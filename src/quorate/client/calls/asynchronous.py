@@ -16,6 +16,14 @@ from ssl import SSLContext
 from time import monotonic
 from typing import NoReturn
 
+from quorate.base.errors import CallerError, Overloaded, QuorateError, Unavailable
+from quorate.base.limits import (
+    CALLS_IN_FLIGHT_MAX,
+    CONNECTIONS_PER_NODE,
+    LOGIN_PATIENCE_MS,
+    PROBE_TIMEOUT_MS,
+    TLS_PATIENCE_MS,
+)
 from quorate.client.connections.call_queue import CLOSED
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.opening import open_connection
@@ -26,14 +34,6 @@ from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Router
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, Safety, told_late
-from quorate.core.errors import CallerError, Overloaded, QuorateError, Unavailable
-from quorate.core.limits import (
-    CALLS_IN_FLIGHT_MAX,
-    CONNECTIONS_PER_NODE,
-    LOGIN_PATIENCE_MS,
-    PROBE_TIMEOUT_MS,
-    TLS_PATIENCE_MS,
-)
 
 
 class Session:

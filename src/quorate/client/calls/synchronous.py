@@ -22,6 +22,8 @@ from threading import Thread
 from time import sleep
 from typing import TYPE_CHECKING, NoReturn
 
+from quorate.base.errors import CallerError, Overloaded, QuorateError, Unavailable
+from quorate.base.limits import LOGIN_PATIENCE_MS, PROBE_TIMEOUT_MS, TLS_PATIENCE_MS
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.sockets import SocketNode, now_ms
 from quorate.client.policy.housekeeping import Timetable, learn_ring
@@ -30,8 +32,6 @@ from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Router
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply
-from quorate.core.errors import CallerError, Overloaded, QuorateError, Unavailable
-from quorate.core.limits import LOGIN_PATIENCE_MS, PROBE_TIMEOUT_MS, TLS_PATIENCE_MS
 
 if TYPE_CHECKING:
     from ssl import SSLContext

@@ -14,7 +14,7 @@ from collections import deque
 from math import inf
 from typing import Final
 
-from quorate.core.limits import CALL_WAITING_MAX_MS, CALLS_WAITING_MAX
+from quorate.base.limits import CALL_WAITING_MAX_MS, CALLS_WAITING_MAX
 
 CLOSED: Final = "the client was closed"
 FULL: Final = f"{CALLS_WAITING_MAX} other calls of this client are waiting already"

@@ -5,7 +5,7 @@ It is passed on like a plain password, because only the first command of a conne
 
 from __future__ import annotations
 
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 
 
 class UserPassword(str):

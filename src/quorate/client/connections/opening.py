@@ -13,12 +13,12 @@ from math import inf
 from ssl import SSLContext
 from typing import Any, cast
 
+from quorate.base.limits import NODE_SILENT_AFTER_MS
 from quorate.client.connections.dns import Address, look_up, numeric, share_ms
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.streams import Connection, StreamNode, Traffic, now_ms
 from quorate.client.wire.commands import ping_command
 from quorate.client.wire.protocol import AttemptFailure, FailureKind
-from quorate.core.limits import NODE_SILENT_AFTER_MS
 
 
 def _resolve(future: asyncio.Future[Any], result: object) -> None:

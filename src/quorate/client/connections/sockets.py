@@ -23,18 +23,18 @@ from weakref import WeakSet
 
 import hiredis
 
-from quorate.client.connections.dns import Address, look_up, numeric, share_ms
-from quorate.client.connections.handshake import Handshake
-from quorate.client.policy.routing import Node
-from quorate.client.wire.commands import ping_command
-from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, told_late
-from quorate.core.limits import (
+from quorate.base.limits import (
     CALL_WAITING_MAX_MS,
     LOGIN_PATIENCE_MS,
     NODE_SILENT_AFTER_MS,
     REPLY_BYTES_MAX,
     SOCKETS_PER_NODE_MAX,
 )
+from quorate.client.connections.dns import Address, look_up, numeric, share_ms
+from quorate.client.connections.handshake import Handshake
+from quorate.client.policy.routing import Node
+from quorate.client.wire.commands import ping_command
+from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, told_late
 
 if TYPE_CHECKING:
     from ssl import SSLContext, SSLSocket

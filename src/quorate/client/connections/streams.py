@@ -26,10 +26,7 @@ from typing import Final, cast
 
 import hiredis
 
-from quorate.client.connections.call_queue import CallQueue
-from quorate.client.policy.routing import Node
-from quorate.client.wire.protocol import AttemptFailure, FailureKind, Reply, sent_at
-from quorate.core.limits import (
+from quorate.base.limits import (
     CALLS_IN_FLIGHT_MAX,
     CLIENT_OUTPUT_BYTES_HIGH,
     CLIENT_OUTPUT_BYTES_LOW,
@@ -38,6 +35,9 @@ from quorate.core.limits import (
     NODE_SILENT_AFTER_MS,
     REPLY_BYTES_MAX,
 )
+from quorate.client.connections.call_queue import CallQueue
+from quorate.client.policy.routing import Node
+from quorate.client.wire.protocol import AttemptFailure, FailureKind, Reply, sent_at
 
 _SWEEP_INTERVAL_S: Final = 0.01
 _SWEEP_MISSED_MS: Final = 1_000

@@ -10,7 +10,7 @@ import ssl
 from collections.abc import Sequence
 from typing import Final
 
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 
 SCHEMES: Final = {"quorate": False, "quorates": True}
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG", "HTTP_REQUEST")

@@ -14,12 +14,12 @@ from typing import Any, Final
 
 import msgspec
 
+from quorate.base.errors import CallerError, Overloaded, PeerError, Unavailable
+from quorate.base.limits import RECONNECT_DELAY_MIN_MS, REPLICAS_MAX, RING_POLL_INTERVAL_MS
 from quorate.client.policy.routing import NodeT, Router
 from quorate.client.wire.commands import buckets_command, ring_command, ring_of_reply
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, failure_of
 from quorate.client.wire.ring_reply import Placement
-from quorate.core.errors import CallerError, Overloaded, PeerError, Unavailable
-from quorate.core.limits import RECONNECT_DELAY_MIN_MS, REPLICAS_MAX, RING_POLL_INTERVAL_MS
 
 _REFRESH_INTERVAL_MIN_MS: Final = 500
 """Between two questions for the ring, however many failures ask for it."""

@@ -21,13 +21,13 @@ from socket import gethostname
 from time import monotonic
 from typing import Any, Final
 
+from quorate.base.errors import CallerError, ConditionNotMet, LockNotHeld, OutcomeUnknown, QuorateError, Unavailable
 from quorate.client.policy.pauses import contention_pauses
 from quorate.client.values import Got
 from quorate.client.wire.commands import Key
-from quorate.core.buckets import TTL_S_MAX
-from quorate.core.causality.context import decode_context
-from quorate.core.causality.version_vectors import writes_since
-from quorate.core.errors import CallerError, ConditionNotMet, LockNotHeld, OutcomeUnknown, QuorateError, Unavailable
+from quorate.dynamo.ring.buckets import TTL_S_MAX
+from quorate.dynamo.versions.context import decode_context
+from quorate.dynamo.versions.version_vectors import writes_since
 
 Step = float | Callable[[Any], Any]
 """A pause in seconds, or a call on the bucket, whose result or error comes back."""

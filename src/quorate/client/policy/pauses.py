@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from quorate.core.errors import ConditionNotMet
-from quorate.core.limits import (
+from quorate.base.errors import ConditionNotMet
+from quorate.base.limits import (
     ATTEMPT_TIMEOUT_MIN_MS,
     CONTENTION_DELAY_MAX_MS,
     CONTENTION_DELAY_MIN_MS,

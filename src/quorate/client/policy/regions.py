@@ -17,12 +17,12 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from msgspec.structs import replace
 
+from quorate.base.errors import CallerError
+from quorate.base.limits import NODE_SILENT_AFTER_MS, PROBE_TIMEOUT_MS, TLS_PATIENCE_MS
 from quorate.client.wire.protocol import Command, Safety
 from quorate.client.wire.ring_reply import Placement
-from quorate.core.buckets import BucketProperties
-from quorate.core.errors import CallerError
-from quorate.core.limits import NODE_SILENT_AFTER_MS, PROBE_TIMEOUT_MS, TLS_PATIENCE_MS
-from quorate.core.ring.regions import TOGETHER, bits_of
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.ring.regions import TOGETHER, bits_of
 
 if TYPE_CHECKING:
     from quorate.client.policy.routing import Node

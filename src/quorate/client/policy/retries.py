@@ -30,24 +30,11 @@ from __future__ import annotations
 
 from typing import Final, Generic
 
+from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown, Overloaded, QuorateError, Unavailable, WrongType
+from quorate.base.limits import ATTEMPTS_PER_ROUND_MAX, RETRY_TOKENS_MAX, RETRY_TOKENS_PER_CALL, RETRY_TOKENS_PER_S
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.routing import NodeT, Router
 from quorate.client.wire.protocol import MAY_BE_DONE, AttemptFailure, Command, FailureKind, Reply, Safety, failure_of
-from quorate.core.errors import (
-    CallerError,
-    Forbidden,
-    OutcomeUnknown,
-    Overloaded,
-    QuorateError,
-    Unavailable,
-    WrongType,
-)
-from quorate.core.limits import (
-    ATTEMPTS_PER_ROUND_MAX,
-    RETRY_TOKENS_MAX,
-    RETRY_TOKENS_PER_CALL,
-    RETRY_TOKENS_PER_S,
-)
 
 _REASONS_SHOWN: Final = 12
 """In the message of an error."""

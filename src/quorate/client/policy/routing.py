@@ -37,12 +37,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import Final, Generic, TypeVar
 
-from quorate.client.policy.regions import Regions, Schemes, replicas_and_regions
-from quorate.client.wire.protocol import NO_SLOT, NODE_IN_DOUBT, AttemptFailure, Command, FailureKind, Safety
-from quorate.client.wire.ring_reply import Placement
-from quorate.core.buckets import default_properties
-from quorate.core.errors import CallerError
-from quorate.core.limits import (
+from quorate.base.errors import CallerError
+from quorate.base.limits import (
     ATTEMPT_TIMEOUT_MIN_MS,
     LOGIN_INTERVAL_MS,
     PROBE_TIMEOUT_MS,
@@ -50,9 +46,13 @@ from quorate.core.limits import (
     RECONNECT_DELAY_MIN_MS,
     SLOTS,
 )
-from quorate.core.ring.regions import RegionalLists, nodes_of_largest, regions_of
-from quorate.core.ring.ring import Ring
-from quorate.core.wire.address import split_address
+from quorate.client.policy.regions import Regions, Schemes, replicas_and_regions
+from quorate.client.wire.protocol import NO_SLOT, NODE_IN_DOUBT, AttemptFailure, Command, FailureKind, Safety
+from quorate.client.wire.ring_reply import Placement
+from quorate.dynamo.ring.buckets import default_properties
+from quorate.dynamo.ring.regions import RegionalLists, nodes_of_largest, regions_of
+from quorate.dynamo.ring.ring import Ring
+from quorate.net.address import split_address
 
 _BALANCE: Final = 8
 FAR_MS: Final = 100

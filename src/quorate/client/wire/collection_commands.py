@@ -15,11 +15,11 @@ from math import isnan
 from types import NoneType
 from typing import Any, Final, Generic, TypeVar
 
+from quorate.base.errors import CallerError, PeerError, WrongType
+from quorate.base.keyspace import slot_of_name
 from quorate.client.values import Codec, encode_value
 from quorate.client.wire.commands import Key, key_text, name_of, seconds_of
 from quorate.client.wire.protocol import Command, Safety, encode
-from quorate.core.errors import CallerError, PeerError, WrongType
-from quorate.core.keyspace import slot_of_name
 
 T = TypeVar("T")
 Number = int | float

@@ -15,14 +15,9 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.client.connections.credentials import login_arguments
-from quorate.client.values import Codec, Got, encode_value, got_of_reply
-from quorate.client.wire.protocol import Command, Safety, encode, option
-from quorate.client.wire.ring_reply import Placement, RingReply
-from quorate.core.buckets import FOLLOW, TTL_S_MAX
-from quorate.core.errors import CallerError, PeerError
-from quorate.core.keyspace import canonical_name, check_bucket_name, check_key, check_tag, slot_of_name, split_name
-from quorate.core.limits import (
+from quorate.base.errors import CallerError, PeerError
+from quorate.base.keyspace import canonical_name, check_bucket_name, check_key, check_tag, slot_of_name, split_name
+from quorate.base.limits import (
     CONTEXT_TOKEN_BYTES_MAX,
     LIST_PAGE_KEYS_MAX,
     REPLICAS_MAX,
@@ -30,10 +25,15 @@ from quorate.core.limits import (
     SEEDS_MAX,
     SLOTS,
 )
-from quorate.core.ring.metadata import read_ring
-from quorate.core.ring.regions import owners_by_region
-from quorate.core.ring.ring import Ring
-from quorate.core.wire.address import split_address
+from quorate.client.connections.credentials import login_arguments
+from quorate.client.values import Codec, Got, encode_value, got_of_reply
+from quorate.client.wire.protocol import Command, Safety, encode, option
+from quorate.client.wire.ring_reply import Placement, RingReply
+from quorate.dynamo.ring.buckets import FOLLOW, TTL_S_MAX
+from quorate.dynamo.ring.metadata import read_ring
+from quorate.dynamo.ring.regions import owners_by_region
+from quorate.dynamo.ring.ring import Ring
+from quorate.net.address import split_address
 
 Key = str | bytes
 Context = str | bytes

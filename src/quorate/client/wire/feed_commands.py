@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from quorate.base.errors import CallerError, PeerError
 from quorate.client.values import Codec, Got, got_of_reply
 from quorate.client.wire.commands import key_text, listing_head
 from quorate.client.wire.protocol import Command, Safety, encode
-from quorate.core.errors import CallerError, PeerError
-from quorate.core.indexes.feeds import Repeats
+from quorate.node.indexes.feed_protocol import Repeats
 
 PAGE_CHANGES = 500
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Any
 
+from quorate.base.errors import CallerError, PeerError
 from quorate.client.values import Codec, Got, got_of_reply
 from quorate.client.wire.commands import key_text, listing_head
 from quorate.client.wire.protocol import Command, Safety, encode
-from quorate.core.errors import CallerError, PeerError
 
 Value = str | bytes | int | float | Decimal
 """What a query compares a field with."""

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import hiredis
 
-from quorate.core.limits import ATTEMPT_FIRST, ATTEMPT_MAX, ATTEMPT_STEP_MS
+from quorate.base.limits import ATTEMPT_FIRST, ATTEMPT_MAX, ATTEMPT_STEP_MS
 
 Reply = Any
 """bytes, int, list, None, `hiredis.ReplyError`, or an `AttemptFailure` made by the client itself."""

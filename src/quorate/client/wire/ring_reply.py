@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from quorate.core.ring.transition import StagedRing
+from quorate.dynamo.ring.transition import StagedRing
 
 
 class Placement(msgspec.Struct, frozen=True):

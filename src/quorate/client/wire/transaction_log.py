@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+from quorate.base.errors import CallerError, PeerError
+from quorate.base.keyspace import slot_of_name, split_name
+from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.client.values import Codec, Got, encode_value, got_of_reply
 from quorate.client.wire.commands import seconds_of
 from quorate.client.wire.protocol import Command, Safety, encode
-from quorate.core.errors import CallerError, PeerError
-from quorate.core.keyspace import slot_of_name, split_name
-from quorate.core.limits import ISOLATED_KEYS_MAX
 
 Replies = dict[bytes, list[Any]]
 """The name of a key → the reply to KV.GET."""

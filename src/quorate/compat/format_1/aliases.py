@@ -17,7 +17,7 @@ from typing import Final
 from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
-from quorate.core.record_types import Record, Sibling, VersionVector
+from quorate.dynamo.versions.record_types import Record, Sibling, VersionVector
 
 ALIAS_END: Final = 1 << 48
 """Aliases are below this, and the actors of members are not. So aliases come first in a clock and among siblings."""

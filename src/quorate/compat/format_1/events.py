@@ -11,10 +11,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.core.causality.actor import epoch_of
-from quorate.core.causality.version_vectors import BLOCK
-from quorate.core.ranges import COUNT_MAX
-from quorate.core.record_types import Context, VersionVector
+from quorate.base.ranges import COUNT_MAX
+from quorate.dynamo.versions.actor import epoch_of
+from quorate.dynamo.versions.record_types import Context, VersionVector
+from quorate.dynamo.versions.version_vectors import BLOCK
 
 _EPOCHS_BACK: Final = 1 << 44
 """About four years."""

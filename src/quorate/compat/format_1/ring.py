@@ -17,14 +17,14 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from quorate.base.errors import PeerError
 from quorate.compat.levels import FORMAT_1_LEVEL
 from quorate.compat.rings import migrated_ring
-from quorate.core.buckets import majority
-from quorate.core.errors import PeerError
-from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.membership.ring_ledger import LedgerState
-from quorate.core.ring.metadata import of_value
-from quorate.core.ring.ring import Ring
+from quorate.dynamo.ring.buckets import majority
+from quorate.dynamo.ring.metadata import of_value
+from quorate.dynamo.ring.ring import Ring
+from quorate.node.membership.paxos.ledger import LedgerState
+from quorate.node.membership.paxos.protocol import RingValue
 
 _UNSET = {"conflicts": "siblings", "ttl": 0, "durability": "os", "strict": False}
 """The defaults of format 1, which no command could change."""

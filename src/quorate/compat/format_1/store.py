@@ -13,22 +13,22 @@ from typing import Final
 import msgspec
 from xxhash import xxh3_64_digest
 
+from quorate.base.errors import DamagedRecord, PeerError
+from quorate.base.keyspace import is_storage_key, split_storage_key
+from quorate.base.limits import MIB
+from quorate.base.ports import Engine, Space, WriteOperation
 from quorate.compat.format_1.records import converted_hint, converted_key, converted_record
 from quorate.compat.format_1.ring import converted_ledger, is_format_1, with_rings
 from quorate.compat.rings import migrated_ledger
-from quorate.core.causality.dotted_version_vectors import sync
-from quorate.core.envelope import digest_of, pack, unpack
-from quorate.core.errors import DamagedRecord, PeerError
-from quorate.core.hints import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
-from quorate.core.keyspace import is_storage_key, split_storage_key
-from quorate.core.limits import MIB
-from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.membership.ring_ledger import LedgerState
-from quorate.core.ports import Engine, Space, WriteOperation
-from quorate.core.record import decode_record, encode_record
-from quorate.core.ring.joint import JointPlacements, scheme_of
-from quorate.core.ring.metadata import ClusterMetadata, of_value
-from quorate.core.tombstone_collection_stamps import make_stamp
+from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
+from quorate.dynamo.ring.joint import JointPlacements, scheme_of
+from quorate.dynamo.ring.metadata import ClusterMetadata, of_value
+from quorate.dynamo.versions.dotted_version_vectors import sync
+from quorate.dynamo.versions.record import decode_record, encode_record
+from quorate.node.membership.paxos.ledger import LedgerState
+from quorate.node.membership.paxos.protocol import RingValue
+from quorate.node.tombstones.stamps import make_stamp
+from quorate.storage.envelope import digest_of, pack, unpack
 
 LEDGER_KEY: Final = b"ring"
 END: Final = b"\xff" * 4

@@ -22,12 +22,12 @@ from msgspec.structs import replace
 
 from quorate.adapters.storage.atomic_files import sync_directory
 from quorate.adapters.storage.shutdown_marker import Marker, read_marker, read_marker_fields, write_marker
+from quorate.base.errors import PeerError, StartupError, StorageError
+from quorate.base.ports import Engine, Space, Witness
 from quorate.compat.format_1.ring import has_derived_key, with_secret
 from quorate.compat.format_1.store import END, LEDGER_KEY, change_stored_rings, convert_store, ledger_of
-from quorate.core.errors import PeerError, StartupError, StorageError
-from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.ports import Engine, Space, Witness
-from quorate.core.ring.metadata import of_value
+from quorate.dynamo.ring.metadata import of_value
+from quorate.node.membership.paxos.protocol import RingValue
 from quorate.server.cluster.cluster_file import (
     ClusterFile,
     OwnAddresses,

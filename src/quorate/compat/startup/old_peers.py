@@ -16,11 +16,11 @@ import msgspec
 from quorate.adapters.runtime.system import SystemRng
 from quorate.adapters.transport.candidate import hello_of
 from quorate.adapters.transport.tls import PeerTls
+from quorate.base.errors import CallerError, PeerError
 from quorate.compat.levels import FIRST_LEVEL
-from quorate.core.errors import CallerError, PeerError
-from quorate.core.wire.address import split_address
-from quorate.core.wire.framing import frame_header
-from quorate.core.wire.handshake import CANDIDATE, MAGIC, NONCE_BYTES, HandshakeRefused
+from quorate.net.address import split_address
+from quorate.net.framing import frame_header
+from quorate.net.handshake import CANDIDATE, MAGIC, NONCE_BYTES, HandshakeRefused
 
 PEERS_ASKED_MAX: Final = 32
 TIMEOUT_S: Final = 2.0

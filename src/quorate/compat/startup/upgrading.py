@@ -6,7 +6,8 @@ of them running keeps its directory as it is, and can be started with the old re
 1. Everything that can refuse the migration is checked, without writing.
 2. identity.json gets the newest format, so every earlier release refuses the directory while it is half migrated.
 3. A store of data format 1 is converted (`format_1`), and the cluster file is written with its migrated ring.
-4. The node opens its store, and migrates the ring and the vote there (`node.ring.keeper`, by `compat.rings`).
+4. The node opens its store, and migrates the ring and the vote there (`node.membership.current_ring`, by
+   `compat.rings`).
 5. identity.json gets the level of that ring (`server.process`).
 
 Each step can be repeated. Until the last one, every start begins again with the first.
@@ -22,13 +23,13 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from quorate.adapters.transport.candidate_proof import public_key
+from quorate.base.errors import StartupError
+from quorate.base.feature_level import FEATURE_LEVEL_MIN, UPGRADE_ADVICE
 from quorate.compat.rings import misread_buckets
 from quorate.compat.startup import format_1
 from quorate.compat.startup.old_peers import levels_at
-from quorate.core.errors import StartupError
-from quorate.core.feature_level import FEATURE_LEVEL_MIN, UPGRADE_ADVICE
-from quorate.core.ring.losses import listed
-from quorate.core.ring.secrets import KEY_BYTES, id_of_key
+from quorate.node.membership.plans.losses import listed
+from quorate.node.membership.secrets import KEY_BYTES, id_of_key
 from quorate.server.cluster.cluster_file import ClusterFile, read_cluster_file, stored_cluster_file, write_cluster_file
 from quorate.server.cluster.identity import given_cluster, identify
 from quorate.server.configuration import NodeConfiguration

@@ -17,19 +17,19 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from quorate.core import steps
-from quorate.core.store import Admin, Failure, Store
-from quorate.core.tables import BUCKET_PREFIX, TOKEN_BUCKET, limits
-from quorate.core.tables.errors import TableError, invalid, not_found
-from quorate.core.tables.table import DESCRIPTION_KEY, Table, bucket_of
-from quorate.core.tables.values import Item
+from quorate.base import steps
 from quorate.data.failures import NOT_SERVING
 from quorate.data.fan_out import for_each
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session
-from quorate.data.tables import indexes
+from quorate.data.tables import indexes, limits
+from quorate.data.tables.errors import TableError, invalid, not_found
 from quorate.data.tables.storage import load, store, transact
 from quorate.data.tables.stream_search import StreamSearch
+from quorate.data.tables.table import DESCRIPTION_KEY, Table, bucket_of
+from quorate.data.tables.values import Item
+from quorate.node.buckets.table_names import BUCKET_PREFIX, TOKEN_BUCKET
+from quorate.node.store import Admin, Failure, Store
 
 _TABLES: Final = msgspec.json.Decoder(Table)
 _LEASES_MAX: Final = 2_500

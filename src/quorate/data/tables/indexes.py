@@ -9,20 +9,19 @@ from __future__ import annotations
 
 from functools import partial
 
-from quorate.core import steps
-from quorate.core.indexes import declarations
-from quorate.core.indexes.queries import Span
-from quorate.core.item_keys import term_of
-from quorate.core.keyspace import prefix_end, slot_of_tag
-from quorate.core.store import Store
-from quorate.core.tables import limits
-from quorate.core.tables.table import Index, Table
-from quorate.core.tables.values import Item, Value, comparable, item_size
+from quorate.base import steps
+from quorate.base.keyspace import prefix_end, slot_of_tag
 from quorate.data.indexes import hits
 from quorate.data.session import Failed, Session
-from quorate.data.tables import reads
+from quorate.data.tables import limits, reads
 from quorate.data.tables.key_ranges import KeyRange
 from quorate.data.tables.storage import Undecoded
+from quorate.data.tables.table import Index, Table
+from quorate.data.tables.values import Item, Value, comparable, item_size
+from quorate.node.indexes import declarations
+from quorate.node.indexes.item_keys import term_of
+from quorate.node.indexes.queries import Span
+from quorate.node.store import Store
 
 
 def _declaration(index: Index) -> declarations.Index:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from quorate.core.item_keys import PART_END, escaped
-from quorate.core.tables.errors import invalid, invalid_parameter
-from quorate.core.tables.table import SORT_MARK, Index, KeySchema, Table, check_key_value
-from quorate.core.tables.values import Value, comparable
+from quorate.data.tables.errors import invalid, invalid_parameter
 from quorate.data.tables.expressions.syntax import Call, Constant, Node, Path
+from quorate.data.tables.table import SORT_MARK, Index, KeySchema, Table, check_key_value
+from quorate.data.tables.values import Value, comparable
+from quorate.node.indexes.item_keys import PART_END, escaped
 
 _MIRRORED: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _INVALID: Final = "Invalid condition in KeyConditionExpression: "

@@ -19,17 +19,16 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.core.changes import IF_ABSENT
-from quorate.core.store import Failure, PutRequest
-from quorate.core.tables import limits
-from quorate.core.tables.table import Table
-from quorate.core.tables.values import Item
 from quorate.data.database import Database
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
-from quorate.data.tables import streams
+from quorate.data.tables import limits, streams
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.storage import ITEMS, load, transact
+from quorate.data.tables.table import Table
+from quorate.data.tables.values import Item
+from quorate.node.crdt.changes import IF_ABSENT
+from quorate.node.store import Failure, PutRequest
 
 DOUBTS_MAX: Final = 10_000
 """Of one node. After so many unknown outcomes, only the retries of further writes add their records."""

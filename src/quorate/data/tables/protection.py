@@ -10,12 +10,12 @@ from typing import Final
 
 import msgspec
 
-from quorate.core.errors import CallerError
-from quorate.core.tables import BUCKET_PREFIX
-from quorate.core.tables.table import DESCRIPTION_KEY, Table
-from quorate.core.users import EVERYTHING
+from quorate.base.errors import CallerError
 from quorate.data.fan_out import for_each
 from quorate.data.session import Session
+from quorate.data.tables.table import DESCRIPTION_KEY, Table
+from quorate.node.buckets.table_names import BUCKET_PREFIX
+from quorate.node.users.users import EVERYTHING
 
 _TABLES: Final = msgspec.json.Decoder(Table)
 

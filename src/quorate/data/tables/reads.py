@@ -7,15 +7,15 @@ from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from quorate.core.store import Failure, GetResult, KeysRequest
-from quorate.core.tables import limits
-from quorate.core.tables.table import Index, Table
-from quorate.core.tables.values import Item, item_size
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
+from quorate.data.tables import limits
 from quorate.data.tables.key_ranges import KeyRange
 from quorate.data.tables.storage import Undecoded, reserve_decoded
+from quorate.data.tables.table import Index, Table
+from quorate.data.tables.values import Item, item_size
 from quorate.data.transactions.runner import atomically
+from quorate.node.store import Failure, GetResult, KeysRequest
 
 
 class Source(Protocol):

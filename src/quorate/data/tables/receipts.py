@@ -18,16 +18,16 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.core.limits import KIB
-from quorate.core.store import Failure
-from quorate.core.tables.limits import TOKEN_LIFETIME_MS
-from quorate.core.tables.values import SETS, kind_of
+from quorate.base.limits import KIB
 from quorate.data.session import Failed, Session
 from quorate.data.tables import writes
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.expressions.syntax import Action, Call, Constant
+from quorate.data.tables.limits import TOKEN_LIFETIME_MS
 from quorate.data.tables.storage import encode, load, store
+from quorate.data.tables.values import SETS, kind_of
 from quorate.data.tables.writes import Write, Written
+from quorate.node.store import Failure
 
 RECEIPTS_BYTES_MAX: Final = 16 * KIB
 """Of one item: about 350 receipts with empty replies."""

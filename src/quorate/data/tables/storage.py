@@ -8,15 +8,15 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from quorate.core.store import Failure, GetResult, PutRequest
-from quorate.core.tables.errors import TableError
-from quorate.core.tables.json_size import measured
-from quorate.core.tables.limits import LONG_JSON_BYTES
-from quorate.core.tables.table import JSON_TYPE
-from quorate.core.tables.values import Item
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Operation, Session
+from quorate.data.tables.errors import TableError
+from quorate.data.tables.json_size import measured
+from quorate.data.tables.limits import LONG_JSON_BYTES
+from quorate.data.tables.table import JSON_TYPE
+from quorate.data.tables.values import Item
 from quorate.data.transactions.runner import atomically
+from quorate.node.store import Failure, GetResult, PutRequest
 
 T = TypeVar("T")
 

@@ -13,13 +13,12 @@ from typing import Final
 
 from xxhash import xxh32_digest
 
-from quorate.core import steps
-from quorate.core.tables import limits
-from quorate.core.tables.table import Table
+from quorate.base import steps
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key
 from quorate.data.session import Session
-from quorate.data.tables import streams
+from quorate.data.tables import limits, streams
+from quorate.data.tables.table import Table
 from quorate.data.transactions.locks import KeyLocks
 
 _PAGES_PER_STEP: Final = 16

@@ -18,14 +18,14 @@ from typing import Final
 import msgspec
 from xxhash import xxh3_64_intdigest
 
-from quorate.core.item_keys import ordered
-from quorate.core.tables import limits
-from quorate.core.tables.errors import TableError
-from quorate.core.tables.table import Stream, Table
-from quorate.core.tables.values import Item, item_size
 from quorate.data.keys import Key
 from quorate.data.session import Session
+from quorate.data.tables import limits
+from quorate.data.tables.errors import TableError
 from quorate.data.tables.storage import decoded, encode, load, store
+from quorate.data.tables.table import Stream, Table
+from quorate.data.tables.values import Item, item_size
+from quorate.node.indexes.item_keys import ordered
 
 PAGE_POSITIONS: Final = 1_000
 """More than the records that fit into a page."""

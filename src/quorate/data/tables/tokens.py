@@ -13,14 +13,14 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from quorate.core.tables import TOKEN_BUCKET
-from quorate.core.tables.errors import TableError
-from quorate.core.tables.limits import TOKEN_LIFETIME_MS
 from quorate.data.keys import Key
 from quorate.data.session import Session
+from quorate.data.tables.errors import TableError
+from quorate.data.tables.limits import TOKEN_LIFETIME_MS
 from quorate.data.tables.receipts import KEY_LIFETIME_MS, Attempt
 from quorate.data.tables.storage import load, store
 from quorate.data.tables.writes import Written
+from quorate.node.buckets.table_names import TOKEN_BUCKET
 
 
 class _Use(msgspec.Struct, array_like=True):

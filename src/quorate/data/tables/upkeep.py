@@ -12,18 +12,17 @@ from typing import Final
 from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
-from quorate.core.store import Store
-from quorate.core.tables import limits
-from quorate.core.tables.errors import TableError
-from quorate.core.tables.table import Table
-from quorate.core.tables.values import Item, item_size
 from quorate.data.database import Database
 from quorate.data.fan_out import for_each
 from quorate.data.session import Session
-from quorate.data.tables import indexes, late_writes, reads, writes
+from quorate.data.tables import indexes, late_writes, limits, reads, writes
 from quorate.data.tables.catalog import Catalog
+from quorate.data.tables.errors import TableError
 from quorate.data.tables.expressions.evaluation import holds
 from quorate.data.tables.expressions.syntax import Call, Constant, Path
+from quorate.data.tables.table import Table
+from quorate.data.tables.values import Item, item_size
+from quorate.node.store import Store
 
 _REST_FACTOR: Final = 9
 """After each step, the work rests so many times as long as the step took."""

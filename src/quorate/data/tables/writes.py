@@ -9,22 +9,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
-from quorate.core.store import Failure, GetResult
-from quorate.core.tables import limits
-from quorate.core.tables.errors import TableError, invalid, not_found
-from quorate.core.tables.json_size import measured
-from quorate.core.tables.table import Table, is_too_large
-from quorate.core.tables.values import Item, item_size
-from quorate.core.users import EVERYTHING
 from quorate.data.keys import Key
 from quorate.data.rights import Need
 from quorate.data.session import Failed, Session
-from quorate.data.tables import late_writes, streams
+from quorate.data.tables import late_writes, limits, streams
 from quorate.data.tables.catalog import Catalog
+from quorate.data.tables.errors import TableError, invalid, not_found
 from quorate.data.tables.expressions.evaluation import holds, holds_in_steps
 from quorate.data.tables.expressions.syntax import Action, Node
 from quorate.data.tables.expressions.updates import TOO_LARGE, updated
+from quorate.data.tables.json_size import measured
 from quorate.data.tables.storage import ITEMS, decoded, json_bytes, store, transact, wait_to_decode
+from quorate.data.tables.table import Table, is_too_large
+from quorate.data.tables.values import Item, item_size
+from quorate.node.store import Failure, GetResult
+from quorate.node.users.users import EVERYTHING
 
 PUT, UPDATE, DELETE_ITEM, CHECK, EXPIRE = range(5)
 CONDITION_FAILED: Final = "ConditionalCheckFailedException"

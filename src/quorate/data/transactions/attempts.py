@@ -1,8 +1,8 @@
 """The attempts at one transaction: how it reads, how it commits, and when it gives up.
 
-The first attempt is optimistic, and starts from guesses (`node.transactions.guesses`): only a commit or `confirm` shows
-that they were right. After a lost race, the transaction takes a ticket, and reserves its keys as it reads them
-(`node.transactions.gate`). The oldest ticket goes first, so every transaction gets through.
+The first attempt is optimistic, and starts from guesses (`node.transactions.speculative_reads`): only a commit or
+`confirm` shows that they were right. After a lost race, the transaction takes a ticket, and reserves its keys as it
+reads them (`node.transactions.lock_table`). The oldest ticket goes first, so every transaction gets through.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from quorate.core import limits, steps
-from quorate.core.record import Context
-from quorate.core.record_types import Step
-from quorate.core.store import Failure, GetResult, PutRequest, PutResult
-from quorate.core.transactions import WRITE, CommitRequest, CommitResult, primary_of
+from quorate.base import limits, steps
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.doubts import Doubt
+from quorate.dynamo.versions.record import Context
+from quorate.dynamo.versions.record_types import Step
+from quorate.node.store import Failure, GetResult, PutRequest, PutResult
+from quorate.node.transactions.protocol import WRITE, CommitRequest, CommitResult, primary_of
 
 T = TypeVar("T", bound=PutResult | CommitResult)
 

@@ -12,11 +12,11 @@ from collections.abc import Iterable, Set
 from operator import attrgetter
 from typing import Final
 
-from quorate.core.cells import EXPIRY, cells_of, value_cells
-from quorate.core.changes import CLEAR, EXCHANGE, Change
-from quorate.core.limits import CELLS_BYTES_MAX, CELLS_MAX
-from quorate.core.record import Cell, Cells, Record
-from quorate.core.store import PutRequest
+from quorate.base.limits import CELLS_BYTES_MAX, CELLS_MAX
+from quorate.dynamo.versions.record import Cell, Cells, Record
+from quorate.node.crdt.changes import CLEAR, EXCHANGE, Change
+from quorate.node.crdt.elements import EXPIRY, cells_of, value_cells
+from quorate.node.store import PutRequest
 
 CELLS_MIN: Final = 32
 """A smaller collection is cheaper to copy."""

@@ -2,22 +2,22 @@
 
 - A transaction that only reads checks the versions again, and writes nothing.
 - A transaction on one key is one conditional write.
-- A transaction on several keys goes through `core.transactions`.
+- A transaction on several keys goes through `node.transactions.protocol`.
 """
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
-from quorate.core.buckets import needs_serialised
-from quorate.core.record import Context
-from quorate.core.store import PutRequest, PutResult
-from quorate.core.transactions import CommitResult
 from quorate.data.failures import CHANGED_KIND
 from quorate.data.keys import Key
 from quorate.data.session import Failed
 from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.workspace import Workspace
+from quorate.dynamo.ring.buckets import needs_serialised
+from quorate.dynamo.versions.record import Context
+from quorate.node.store import PutRequest, PutResult
+from quorate.node.transactions.protocol import CommitResult
 
 
 async def commit(attempts: Attempts, workspace: Workspace, writes: list[PutRequest]) -> PutResult | CommitResult:

@@ -1,8 +1,8 @@
 """Finds out whether a commit that got no answer was done.
 
-The commit has a label, and leaves a receipt in its register (`core.receipts`). An *inquiry* is a write with the same
-label and a condition that never holds. It gets the commit's reply if there is a receipt. Otherwise it leaves a receipt
-of its own, which stops the commit if that is still on its way.
+The commit has a label, and leaves a receipt in its register (`node.consensus.completions`). An *inquiry* is a write
+with the same label and a condition that never holds. It gets the commit's reply if there is a receipt. Otherwise it
+leaves a receipt of its own, which stops the commit if that is still on its way.
 
 Rejected: repeating the commit. A pop could then take an element long after its client has left.
 """
@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorate.core import receipts
-from quorate.core.store import Failure, PutRequest, PutResult
 from quorate.data.database import Database
 from quorate.data.session import Session
+from quorate.node.consensus import completions
+from quorate.node.store import Failure, PutRequest, PutResult
 
 _ASK_AFTER_MS: Final = 100
 _ASK_AFTER_MS_MAX: Final = 1_000
@@ -43,7 +43,7 @@ class Doubt:
             result = await session.outcome(session.put(self._request))
             if isinstance(result, PutResult):
                 return result if result.done or self._age_ms() < transactions.receipts_last_ms() else self.failure
-            if result.kind in ("caller", "wrong type") or receipts.is_final(result):
+            if result.kind in ("caller", "wrong type") or completions.is_final(result):
                 return self.failure
         return None
 

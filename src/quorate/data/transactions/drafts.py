@@ -12,20 +12,20 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from quorate.core.cells import COUNTER, EXPIRY, assigned_again
-from quorate.core.changes import ADOPT, ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
-from quorate.core.errors import CallerError
-from quorate.core.generations import lives
-from quorate.core.limits import CELLS_MAX, CHANGES_MAX, CHANGES_PER_TURN_MAX, COLLECTION_READ_BYTES_MAX
-from quorate.core.pages.layout import CELL_BYTES, size_of
-from quorate.core.pages.members import TOO_MUCH, Members, PagedMembers
-from quorate.core.pages.page_set import PageSet
-from quorate.core.record import Cell, Cells, Record
-from quorate.core.steps import Divided
-from quorate.core.store import GetResult, PutRequest, got
+from quorate.base.errors import CallerError
+from quorate.base.limits import CELLS_MAX, CHANGES_MAX, CHANGES_PER_TURN_MAX, COLLECTION_READ_BYTES_MAX
+from quorate.base.steps import Divided
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET, expiry_after, string_put
 from quorate.data.transactions.cell_list import CellList
+from quorate.dynamo.versions.record import Cell, Cells, Record
+from quorate.node.crdt.changes import ADOPT, ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
+from quorate.node.crdt.elements import COUNTER, EXPIRY, assigned_again
+from quorate.node.expiry.key_epochs import lives
+from quorate.node.pages.layout import CELL_BYTES, size_of
+from quorate.node.pages.members import TOO_MUCH, Members, PagedMembers
+from quorate.node.pages.page_set import PageSet
+from quorate.node.store import GetResult, PutRequest, got
 
 _READ_PER_STEP: Final = 2_048
 

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, TypeVar
 
-from quorate.core import limits
-from quorate.core.store import GetResult, got
+from quorate.base import limits
 from quorate.data.keys import Key
 from quorate.data.session import Session, size_of
 from quorate.data.transactions.workspace import Workspace
+from quorate.node.store import GetResult, got
 
 S = TypeVar("S", bound=Session)
 

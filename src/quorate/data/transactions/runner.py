@@ -10,12 +10,8 @@ from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from functools import partial, wraps
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
 
-from quorate.core import limits, steps
-from quorate.core.errors import CallerError
-from quorate.core.record import Context
-from quorate.core.store import Failure, GetResult, PutRequest, PutResult
-from quorate.core.transactions import CommitResult
-from quorate.core.users import EVERYTHING
+from quorate.base import limits, steps
+from quorate.base.errors import CallerError
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version, require_lasting_kind, require_no_conflicts
 from quorate.data.session import Failed, Operation, Session, size_of
@@ -23,6 +19,10 @@ from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.commit import commit
 from quorate.data.transactions.doubts import Doubt
 from quorate.data.transactions.workspace import Fetched, Workspace
+from quorate.dynamo.versions.record import Context
+from quorate.node.store import Failure, GetResult, PutRequest, PutResult
+from quorate.node.transactions.protocol import CommitResult
+from quorate.node.users.users import EVERYTHING
 
 T = TypeVar("T")
 S = TypeVar("S", bound=Session)

@@ -1,7 +1,7 @@
 """A workspace holds copies of a transaction's keys. Operations use it in place of the node.
 
-It answers immediately, with the code that replicas use (`core.register_values`), so a command means the same inside a
-transaction as outside. Its clock stands still. `versions` and `writes` are all that a commit needs.
+It answers immediately, with the code that replicas use (`node.consensus.register_values`), so a command means the same
+inside a transaction as outside. Its clock stands still. `versions` and `writes` are all that a commit needs.
 """
 
 from __future__ import annotations
@@ -13,26 +13,30 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.core.buckets import BucketProperties
-from quorate.core.causality.actor import make_actor
-from quorate.core.causality.dotted_version_vectors import context_of
-from quorate.core.causality.hybrid_logical_clock import HybridLogicalClock
-from quorate.core.causality.write_rules import Rules
-from quorate.core.cells import EXPIRY, value_cells
-from quorate.core.changes import ASSIGN, IF_UNCHANGED, Change, adopts, is_long
-from quorate.core.errors import StorageError
-from quorate.core.generations import lives
-from quorate.core.limits import CHANGES_PER_TURN_MAX, PAGE_FANOUT
-from quorate.core.pages.layout import is_paged, joined, roots_of
-from quorate.core.pages.long_edits import built_in_steps
-from quorate.core.pages.long_writes import rehearsing
-from quorate.core.pages.missing import PagesMissing
-from quorate.core.pages.page_set import PageSet
-from quorate.core.pages.rehearsal import Rehearsal
-from quorate.core.record import Actor, Cell, Context, Record
-from quorate.core.register_values import RegisterValue
-from quorate.core.steps import Divided, finished
-from quorate.core.store import (
+from quorate.base.errors import StorageError
+from quorate.base.limits import CHANGES_PER_TURN_MAX, PAGE_FANOUT
+from quorate.base.steps import Divided, finished
+from quorate.data.failures import Failed
+from quorate.data.keys import Key
+from quorate.data.transactions.cell_list import CELLS_MIN, CellList, edited_names, fits_unpaged
+from quorate.data.transactions.drafts import Draft, put_of, recorded
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.dotted_version_vectors import context_of
+from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
+from quorate.dynamo.versions.record import Actor, Cell, Context, Record
+from quorate.dynamo.versions.write_rules import Rules
+from quorate.node.consensus.register_values import RegisterValue
+from quorate.node.crdt.changes import ASSIGN, IF_UNCHANGED, Change, adopts, is_long
+from quorate.node.crdt.elements import EXPIRY, value_cells
+from quorate.node.expiry.key_epochs import lives
+from quorate.node.pages.incremental_write import Rehearsal
+from quorate.node.pages.layout import is_paged, joined, roots_of
+from quorate.node.pages.long_edits import built_in_steps
+from quorate.node.pages.long_writes import rehearsing
+from quorate.node.pages.missing import PagesMissing
+from quorate.node.pages.page_set import PageSet
+from quorate.node.store import (
     Failure,
     GetRequest,
     GetResult,
@@ -46,11 +50,7 @@ from quorate.core.store import (
     PutResult,
     record_of,
 )
-from quorate.core.transactions import Transactions
-from quorate.data.failures import Failed
-from quorate.data.keys import Key
-from quorate.data.transactions.cell_list import CELLS_MIN, CellList, edited_names, fits_unpaged
-from quorate.data.transactions.drafts import Draft, put_of, recorded
+from quorate.node.transactions.protocol import Transactions
 
 Lister = Callable[[], Awaitable[list[bytes]]]
 """Lists the names of keys, outside the transaction."""
@@ -204,7 +204,7 @@ class Workspace:
             self._drafts[key] = replace(draft, record=paged, cell_list=None, edits=0)
 
     def _rehearsing(self, request: PutRequest) -> Iterator[object]:
-        """The steps that work out a long write, which must be the next put (`core.pages.long_writes`)."""
+        """The steps that work out a long write, which must be the next put (`node.pages.long_writes`)."""
         key = (request.bucket, request.key)
         if isinstance(self.apply(GetRequest(*key)), Failure):
             return

@@ -6,13 +6,13 @@ from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
 from typing import Final, Generic, TypeVar
 
-from quorate.core.record_types import Cells
-from quorate.core.store import GetResult
 from quorate.data import paged_reads, slices
 from quorate.data.keys import Key, require_lasting_kind
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.types import cells, in_place
+from quorate.dynamo.versions.record_types import Cells
+from quorate.node.store import GetResult
 
 V = TypeVar("V")
 ReadEarlier = Mapping[Key, list[Cells]]

@@ -10,14 +10,14 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Final, Literal, NamedTuple
 
-from quorate.core.errors import CallerError
-from quorate.core.store import PutRequest
+from quorate.base.errors import CallerError
 from quorate.data import slices
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import strings
+from quorate.node.store import PutRequest
 
 BITS_NEED: Final = ("changes of bits need", "one client's bit could overwrite another's")
 _CHUNK_BYTES: Final = 1 << 20

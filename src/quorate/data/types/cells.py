@@ -1,6 +1,6 @@
-"""What all collections share: reading and changing cells. `core.cells` explains how cells make up a value.
+"""What all collections share: reading and changing cells. `node.crdt.elements` explains how cells make up a value.
 
-`kind` is a type from `core.cells`, such as `HASH`. A *member* is the name of a cell without that prefix.
+`kind` is a type from `node.crdt.elements`, such as `HASH`. A *member* is the name of a cell without that prefix.
 """
 
 from __future__ import annotations
@@ -11,25 +11,19 @@ from typing import Final, TypeVar
 
 from xxhash import xxh3_64_intdigest
 
-from quorate.core.cells import COUNTER, EXPIRY, value_of, values
-from quorate.core.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change, Outcome, Outcomes
-from quorate.core.errors import CallerError
-from quorate.core.limits import (
-    CELLS_BYTES_MAX,
-    CELLS_MAX,
-    CHANGES_MAX,
-    COLLECTION_READ_BYTES_MAX,
-    COMMAND_BYTES_MAX,
-)
-from quorate.core.pages import layout
-from quorate.core.pages.members import TOO_MUCH, Members, PagedMembers
-from quorate.core.record_types import Cells, CellValue
-from quorate.core.store import Failure, GetResult, PutRequest
+from quorate.base.errors import CallerError
+from quorate.base.limits import CELLS_BYTES_MAX, CELLS_MAX, CHANGES_MAX, COLLECTION_READ_BYTES_MAX, COMMAND_BYTES_MAX
 from quorate.data import built_trees, paged_reads, slices
 from quorate.data.keys import Key, check_cell_name
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Failed, Session, size_of
 from quorate.data.transactions import many_keys
+from quorate.dynamo.versions.record_types import Cells, CellValue
+from quorate.node.crdt.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change, Outcome, Outcomes
+from quorate.node.crdt.elements import COUNTER, EXPIRY, value_of, values
+from quorate.node.pages import layout
+from quorate.node.pages.members import TOO_MUCH, Members, PagedMembers
+from quorate.node.store import Failure, GetResult, PutRequest
 
 T = TypeVar("T")
 
@@ -242,7 +236,7 @@ async def remove(session: Session, key: Key, kind: bytes, members: Iterable[byte
 async def add(
     session: Session, key: Key, name: bytes, amount: CellValue, conditions: int = ALWAYS, expiry_ms: int = BUCKET
 ) -> Outcome:
-    """Add to the number in a cell. Returns the sum, as `core.changes.ADD` describes."""
+    """Add to the number in a cell. Returns the sum, as `node.crdt.changes.ADD` describes."""
     return (await change(session, key, [Change(ADD, name, amount, conditions)], expiry_ms))[0]
 
 

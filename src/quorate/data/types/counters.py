@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from quorate.core.cells import COUNTER
-from quorate.core.changes import ADD, Change
-from quorate.core.store import PutRequest
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
 from quorate.data.types import cells
+from quorate.node.crdt.changes import ADD, Change
+from quorate.node.crdt.elements import COUNTER
+from quorate.node.store import PutRequest
 
 
 async def add(session: Session, key: Key, amount: float, expiry_ms: int = BUCKET) -> int | bytes:

@@ -5,12 +5,12 @@ A value that is put during a change keeps the lifetime that it was put with.
 
 from __future__ import annotations
 
-from quorate.core.changes import ALWAYS
-from quorate.core.store import LifetimeRequest
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.lifetimes import NEVER, TTL_MS_MAX
 from quorate.data.session import Failed, Session
 from quorate.data.types import cells, generic, strings
+from quorate.node.crdt.changes import ALWAYS
+from quorate.node.store import LifetimeRequest
 
 
 async def get(session: Session, key: Key) -> int | None:
@@ -21,7 +21,7 @@ async def get(session: Session, key: Key) -> int | None:
 
 
 async def expire_at(session: Session, key: Key, expiry_ms: int, conditions: int = ALWAYS) -> bool:
-    """A time in the past deletes the key. `conditions` (`core.changes`) are about its present lifetime.
+    """A time in the past deletes the key. `conditions` (`node.crdt.changes`) are about its present lifetime.
 
     Returns whether the key exists and meets them.
     """

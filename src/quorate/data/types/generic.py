@@ -7,22 +7,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from quorate.core.cells import EXPIRY, LIST, STREAM, TYPE_NAMES, assigned_again
-from quorate.core.changes import (
-    ALWAYS,
-    ASSIGN,
-    CLEAR,
-    DELETE,
-    IF_ABSENT,
-    ONLY_IF_ABSENT,
-    Change,
-    new_string,
-)
-from quorate.core.errors import CallerError
-from quorate.core.pages.adoption import HAS_CHANGED, Builder
-from quorate.core.record import EMPTY_CONTEXT, VALUE, Context
-from quorate.core.store import GetResult, PutRequest
-from quorate.core.users import EVERYTHING
+from quorate.base.errors import CallerError
 from quorate.data import moves, paged_reads
 from quorate.data.built_trees import Copy, builder_to_copy
 from quorate.data.keys import Key, require_no_conflicts, require_streams
@@ -31,6 +16,12 @@ from quorate.data.session import Failed, Operation, Session, size_of
 from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import lists, strings
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, Context
+from quorate.node.crdt.changes import ALWAYS, ASSIGN, CLEAR, DELETE, IF_ABSENT, ONLY_IF_ABSENT, Change, new_string
+from quorate.node.crdt.elements import EXPIRY, LIST, STREAM, TYPE_NAMES, assigned_again
+from quorate.node.pages.adoption import HAS_CHANGED, Builder
+from quorate.node.store import GetResult, PutRequest
+from quorate.node.users.users import EVERYTHING
 
 
 async def type_of(session: Session, key: Key) -> str:

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import cast
 
-from quorate.core.cells import HASH, value_of, values
-from quorate.core.changes import ADDED, ASSIGN, IF_ABSENT, Change
-from quorate.core.limits import CELL_NAME_BYTES_MAX, CELLS_BYTES_MAX
-from quorate.core.record_types import Cells
-from quorate.core.store import PutRequest
+from quorate.base.limits import CELL_NAME_BYTES_MAX, CELLS_BYTES_MAX
 from quorate.data import slices
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
 from quorate.data.types import cells
+from quorate.dynamo.versions.record_types import Cells
+from quorate.node.crdt.changes import ADDED, ASSIGN, IF_ABSENT, Change
+from quorate.node.crdt.elements import HASH, value_of, values
+from quorate.node.store import PutRequest
 
 
 async def get(session: Session, key: Key, fields: Sequence[bytes]) -> list[bytes | None]:

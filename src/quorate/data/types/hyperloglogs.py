@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from quorate.core.cells import HYPERLOGLOG, greatest_bytes, value_of
-from quorate.core.changes import RAISE, Change
-from quorate.core.hyperloglog import REGISTERS, estimate, registers_of
-from quorate.core.record_types import Cells
 from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import cells
+from quorate.dynamo.versions.record_types import Cells
+from quorate.node.crdt.changes import RAISE, Change
+from quorate.node.crdt.elements import HYPERLOGLOG, greatest_bytes, value_of
+from quorate.node.crdt.hyperloglog import REGISTERS, estimate, registers_of
 
 
 async def add(session: Session, key: Key, elements: list[bytes]) -> bool:

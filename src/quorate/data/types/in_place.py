@@ -4,7 +4,7 @@ Other clients write between the read and the write, so replacing the key would l
 *edits* the target: it adds or merges the members of the other sources, and removes the versions that it has read of
 members that must go. Other members stay untouched. So the command merges with concurrent writes as SADD, ZINCRBY and
 SMOVE do, however busy the key is. The coordinator also applies a weight to the scores that it
-finds (`core.rescoring`).
+finds (`node.crdt.rescoring`).
 
 Two such commands would not merge: a new score is a new version, which the other's removal spares. So each holds a claim
 on the key from its read to its write (`moves.in_turn`). A command that has lost its claim begins again. The claim also
@@ -25,9 +25,16 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Final, Protocol
 
-from quorate.core import seen
-from quorate.core.cells import EXPIRY
-from quorate.core.changes import (
+from quorate.base.limits import CELLS_BYTES_MAX, CELLS_MAX, COLLECTION_READ_BYTES_MAX, ISOLATED_MS_MAX
+from quorate.data import built_trees, moves, paged_reads
+from quorate.data.keys import Key
+from quorate.data.lifetimes import BUCKET
+from quorate.data.session import Failed, Session
+from quorate.data.transactions.attempts import CONTENDED
+from quorate.data.types import cells
+from quorate.dynamo.versions.record_types import Cells, VersionVector
+from quorate.node.crdt import seen
+from quorate.node.crdt.changes import (
     ASSIGN,
     CHANGED,
     DELETE,
@@ -38,17 +45,10 @@ from quorate.core.changes import (
     RESCORE,
     Change,
 )
-from quorate.core.limits import CELLS_BYTES_MAX, CELLS_MAX, COLLECTION_READ_BYTES_MAX, ISOLATED_MS_MAX
-from quorate.core.pages.adoption import HAS_CHANGED, Adoption
-from quorate.core.record_types import Cells, VersionVector
-from quorate.core.store import GetResult, PutRequest
-from quorate.core.turns import CLAIM_LAPSED, takes_turn
-from quorate.data import built_trees, moves, paged_reads
-from quorate.data.keys import Key
-from quorate.data.lifetimes import BUCKET
-from quorate.data.session import Failed, Session
-from quorate.data.transactions.attempts import CONTENDED
-from quorate.data.types import cells
+from quorate.node.crdt.elements import EXPIRY
+from quorate.node.leases.lease_table import CLAIM_LAPSED, takes_turn
+from quorate.node.pages.adoption import HAS_CHANGED, Adoption
+from quorate.node.store import GetResult, PutRequest
 
 _ATTEMPTS_MIN: Final = 3
 """Even if each takes longer than `ISOLATED_MS_MAX`."""

@@ -15,19 +15,19 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final, TypeVar, cast
 
-from quorate.core.cells import LIST, LIST_MIDDLE, values
-from quorate.core.changes import ASSIGN, REMOVE, Change
-from quorate.core.errors import CallerError
-from quorate.core.limits import CELLS_MAX, CHANGES_MAX
-from quorate.core.pages.members import Members
-from quorate.core.record import Cell, Cells
-from quorate.core.store import PutRequest
+from quorate.base.errors import CallerError
+from quorate.base.limits import CELLS_MAX, CHANGES_MAX
 from quorate.data import paged_reads, slices
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.rights import Need, require
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically, read_modify_write
 from quorate.data.types import cells
+from quorate.dynamo.versions.record import Cell, Cells
+from quorate.node.crdt.changes import ASSIGN, REMOVE, Change
+from quorate.node.crdt.elements import LIST, LIST_MIDDLE, values
+from quorate.node.pages.members import Members
+from quorate.node.store import PutRequest
 
 T = TypeVar("T")
 LISTS_NEED: Final = ("lists need", "their elements need one order on all nodes")

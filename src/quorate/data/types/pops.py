@@ -2,7 +2,7 @@
 
 In a `conflicts=none` bucket, each member goes to exactly one client. In an always-writable bucket, a client gets only
 the members that the key's coordinator has removed for it, and chooses again if there were none. Coordinators
-take turns (`core.turns`). Clients of one node choose different members, so one write can serve them all.
+take turns (`node.leases.lease_table`). Clients of one node choose different members, so one write can serve them all.
 """
 
 from __future__ import annotations
@@ -11,15 +11,15 @@ from collections.abc import Callable, Iterable, Set
 from functools import partial
 from typing import Final, TypeVar
 
-from quorate.core.changes import REMOVE, Change, Outcome
-from quorate.core.limits import CELLS_MAX
-from quorate.core.pages.members import Members
-from quorate.core.store import TAKEN_BY_ANOTHER, Failure
+from quorate.base.limits import CELLS_MAX
 from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import cells
+from quorate.node.crdt.changes import REMOVE, Change, Outcome
+from quorate.node.pages.members import Members
+from quorate.node.store import TAKEN_BY_ANOTHER, Failure
 
 T = TypeVar("T")
 Choose = Callable[[Members, Set[bytes]], dict[bytes, T]]

@@ -18,18 +18,18 @@ from typing import Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
-from quorate.core.cells import EXPIRY, LIST, SET, SORTED_SET, score_of, value_of
-from quorate.core.changes import ASSIGN, IF_ABSENT, REMOVE, Change
-from quorate.core.limits import PUT_BACK_MS_MAX
-from quorate.core.record_types import Cell, Cells, Context
-from quorate.core.store import Failure, GetResult, PutRequest
+from quorate.base.limits import PUT_BACK_MS_MAX
 from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import WatchedKeyChanged, atomically, atomically_if_possible
 from quorate.data.types import cells, expiry, lists, sets, sorted_sets
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record_types import Cell, Cells, Context
+from quorate.node.crdt.changes import ASSIGN, IF_ABSENT, REMOVE, Change
+from quorate.node.crdt.elements import EXPIRY, LIST, SET, SORTED_SET, score_of, value_of
+from quorate.node.store import Failure, GetResult, PutRequest
 
 _RETRY_MS: Final = 200
 _RESTORED_PER_TURN: Final = 32
@@ -90,7 +90,7 @@ class Elements(NamedTuple):
         )
         request = PutRequest(*self.key, changes=tuple(await slices.collected(session, members)))
         if not is_register:
-            # With an earlier time, the versions could prolong a generation that has expired (`core.generations`).
+            # With an earlier time, the versions could prolong a generation that has expired (`node.expiry.key_epochs`).
             time = found.context.time if found.found else max(found.context.time, session.now_ms() << LOGICAL_BITS)
             request = replace(request, context=Context({}, time), expiry_ms=max(0, found.own_expiry_ms), is_local=True)
         await session.put(request)

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence, Set
 
-from quorate.core.cells import SET, values
-from quorate.core.changes import ADDED, ASSIGN, Change
-from quorate.core.limits import CHANGES_PER_TURN_MAX
-from quorate.core.pages.members import Members
-from quorate.core.record_types import Cells, CellValue
+from quorate.base.limits import CHANGES_PER_TURN_MAX
 from quorate.data import moves, slices
 from quorate.data.keys import Key, check_cell_name
 from quorate.data.session import Session
 from quorate.data.types import algebra, cells, in_place, pops
+from quorate.dynamo.versions.record_types import Cells, CellValue
+from quorate.node.crdt.changes import ADDED, ASSIGN, Change
+from quorate.node.crdt.elements import SET, values
+from quorate.node.pages.members import Members
 
 
 async def members(session: Session, key: Key) -> list[bytes]:

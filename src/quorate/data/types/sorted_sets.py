@@ -10,9 +10,17 @@ from collections.abc import Callable, Iterable, Sequence, Set
 from math import inf, isclose, nextafter
 from typing import Final, NamedTuple, TypeVar, cast
 
-from quorate.core import rescoring
-from quorate.core.cells import SET, SORTED_SET, amount_in, amounts_in, score_in, score_of, value_of
-from quorate.core.changes import (
+from quorate.base.errors import CallerError
+from quorate.base.limits import CELLS_MAX, CHANGES_MAX, CHANGES_PER_TURN_MAX
+from quorate.data import paged_reads, slices
+from quorate.data.keys import Key
+from quorate.data.lifetimes import BUCKET
+from quorate.data.session import Session
+from quorate.data.transactions.runner import atomically_if_possible, read_modify_write
+from quorate.data.types import algebra, cells, in_place, pops
+from quorate.dynamo.versions.record_types import Cells, CellValue
+from quorate.node.crdt import rescoring
+from quorate.node.crdt.changes import (
     ADD,
     ADDED,
     ALWAYS,
@@ -26,21 +34,13 @@ from quorate.core.changes import (
     RESCORE,
     Change,
 )
-from quorate.core.errors import CallerError
-from quorate.core.limits import CELLS_MAX, CHANGES_MAX, CHANGES_PER_TURN_MAX
-from quorate.core.pages.layout import SCORE_BYTES
-from quorate.core.pages.members import Members, PagedMembers
-from quorate.core.record_types import Cells, CellValue
-from quorate.core.rescoring import Aggregate as Aggregate  # noqa: PLC0414
-from quorate.core.rescoring import total as total  # noqa: PLC0414
-from quorate.core.sorted_sets import Entry, PagedSortedSet, Place, SortedSet
-from quorate.core.store import GetResult
-from quorate.data import paged_reads, slices
-from quorate.data.keys import Key
-from quorate.data.lifetimes import BUCKET
-from quorate.data.session import Session
-from quorate.data.transactions.runner import atomically_if_possible, read_modify_write
-from quorate.data.types import algebra, cells, in_place, pops
+from quorate.node.crdt.elements import SET, SORTED_SET, amount_in, amounts_in, score_in, score_of, value_of
+from quorate.node.crdt.rescoring import Aggregate as Aggregate  # noqa: PLC0414
+from quorate.node.crdt.rescoring import total as total  # noqa: PLC0414
+from quorate.node.crdt.sorted_sets import Entry, PagedSortedSet, Place, SortedSet
+from quorate.node.pages.layout import SCORE_BYTES
+from quorate.node.pages.members import Members, PagedMembers
+from quorate.node.store import GetResult
 
 T = TypeVar("T")
 

@@ -14,12 +14,8 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from quorate.core.cells import COUNTER, EXPIRY, NUMBER_TYPE
-from quorate.core.changes import ALWAYS, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, IF_PRESENT, KEEP, Change, patch
-from quorate.core.errors import CallerError
-from quorate.core.limits import COMMAND_BYTES_MAX
-from quorate.core.record import Sibling
-from quorate.core.store import TAKEN_BY_ANOTHER, GetResult, KeyStore, PutRequest
+from quorate.base.errors import CallerError
+from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.lifetimes import BUCKET, expiry_after, string_put
 from quorate.data.rights import Need, require
@@ -27,6 +23,10 @@ from quorate.data.session import Failed, Session
 from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically, read_modify_write
 from quorate.data.types import cells
+from quorate.dynamo.versions.record import Sibling
+from quorate.node.crdt.changes import ALWAYS, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, IF_PRESENT, KEEP, Change, patch
+from quorate.node.crdt.elements import COUNTER, EXPIRY, NUMBER_TYPE
+from quorate.node.store import TAKEN_BY_ANOTHER, GetResult, KeyStore, PutRequest
 
 _TAKES_MAX: Final = 10
 """How often GETDEL begins again because another client has got its value."""

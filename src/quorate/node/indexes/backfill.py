@@ -11,14 +11,14 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from quorate.core.errors import StorageError
-from quorate.core.keyspace import bucket_prefixes, prefix_end
-from quorate.core.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
-from quorate.core.ports import Space, WriteOperation
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import bucket_prefixes, prefix_end
+from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
+from quorate.base.ports import Space, WriteOperation
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.net.waits import admission, pause, run
 from quorate.node.indexes.builds import BUILD_BYTES, DONE, ROWS, Build
 from quorate.node.indexes.entries import IndexEntries
-from quorate.node.peers.steps import admission, pause, run
-from quorate.node.serving.coordinator import Coordinator
 
 log = logging.getLogger(__name__)
 

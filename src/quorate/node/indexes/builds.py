@@ -10,10 +10,10 @@ from typing import Final
 
 from xxhash import xxh3_64_digest
 
-from quorate.core.indexes.declarations import Index
-from quorate.core.ports import Space, WriteOperation
-from quorate.node.ports import Ports
-from quorate.node.storage.documents import sealed
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Space, WriteOperation
+from quorate.node.indexes.declarations import Index
+from quorate.storage.documents import sealed
 
 STATES: Final = b"index state "
 ROWS: Final = b"index rows "

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from quorate.core.keyspace import split_storage_key
-from quorate.core.store import Failure
+from quorate.base.keyspace import split_storage_key
+from quorate.dynamo.gossip.gather import Answers
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.replica import Replica
 from quorate.node.indexes.builds import Build
-from quorate.node.peers.gather import Answers
-from quorate.node.serving.coordinator import Coordinator
-from quorate.node.serving.replica import Replica
+from quorate.node.store import Failure
 
 
 def complete(

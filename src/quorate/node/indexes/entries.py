@@ -22,22 +22,22 @@ from typing import Final
 
 import msgspec
 
-from quorate.core.envelope import unpack
-from quorate.core.errors import DamagedRecord, StorageError
-from quorate.core.indexes.declarations import Index
-from quorate.core.indexes.queries import TERM_BYTES_MAX, Entry, Span
-from quorate.core.indexes.terms import possible_terms
-from quorate.core.keyspace import bucket_name, is_storage_key, prefix_end, split_storage_key
-from quorate.core.limits import MIB
-from quorate.core.ports import Space, Witness, WriteOperation
-from quorate.core.record import Record, decode_record
-from quorate.core.registers import pending_in
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.keyspace import bucket_name, is_storage_key, prefix_end, split_storage_key
+from quorate.base.limits import MIB
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Space, Witness, WriteOperation
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.record import Record, decode_record
+from quorate.dynamo.versions.storage import Storage
+from quorate.node.consensus.registers import pending_in
 from quorate.node.indexes.builds import BUILD_BYTES, STATES, Build, new_number, state_key
+from quorate.node.indexes.declarations import Index
 from quorate.node.indexes.feed_list import Feed
-from quorate.node.ports import Ports
-from quorate.node.storage.documents import opened, sealed
-from quorate.node.storage.storage import Storage
-from quorate.node.view import ClusterView
+from quorate.node.indexes.queries import TERM_BYTES_MAX, Entry, Span
+from quorate.node.indexes.terms import possible_terms
+from quorate.storage.documents import opened, sealed
+from quorate.storage.envelope import unpack
 
 log = logging.getLogger(__name__)
 

@@ -1,4 +1,5 @@
-"""This replica's list for a change feed (`core.indexes.feeds`): an index of keys by the number of their last change.
+"""This replica's list for a change feed (`node.indexes.feed_protocol`): an index of keys by the number of their last
+change.
 
     "e"  stored bucket  number     → the entry
     "t"  storage key               → the entry's number, a hash of the record, and the timer
@@ -17,18 +18,18 @@ from typing import Final, NamedTuple
 import msgspec
 from xxhash import xxh3_64_intdigest
 
-from quorate.core.errors import StorageError
-from quorate.core.indexes.declarations import Index
-from quorate.core.indexes.feeds import FeedEntry, FeedList, Position
-from quorate.core.keyspace import prefix_end, split_storage_key
-from quorate.core.limits import MIB
-from quorate.core.ports import Space, WriteOperation
-from quorate.core.ranges import COUNT_MAX
-from quorate.core.record import Record, encode_record
-from quorate.core.store import got
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import prefix_end, split_storage_key
+from quorate.base.limits import MIB
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Space, WriteOperation
+from quorate.base.ranges import COUNT_MAX
+from quorate.dynamo.versions.record import Record, encode_record
 from quorate.node.indexes.builds import Build, new_number
-from quorate.node.ports import Ports
-from quorate.node.storage.documents import load_whole, sealed
+from quorate.node.indexes.declarations import Index
+from quorate.node.indexes.feed_protocol import FeedEntry, FeedList, Position
+from quorate.node.store import got
+from quorate.storage.documents import load_whole, sealed
 
 RUNS_KEPT: Final = 8
 """A cursor from an earlier run reads this member's list from the beginning."""

@@ -1,4 +1,5 @@
-"""Collects the members' lists for a change feed (`core.indexes.feeds`), and runs the timers of this node's lists.
+"""Collects the members' lists for a change feed (`node.indexes.feed_protocol`), and runs the timers of this node's
+lists.
 
 Every reachable member is asked for all its entries, also those of other regions and of partitions that it is only
 receiving. So a cursor means the same at every node and under every ring.
@@ -11,20 +12,20 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
-from quorate.core.errors import StorageError
-from quorate.core.indexes.feeds import POLL_MS, START_AGAIN, FeedList, FeedRequest, Position
-from quorate.core.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
-from quorate.core.messages import FeedAsk, FeedReply, Message, Status
-from quorate.core.ports import Space, WriteOperation
-from quorate.core.store import Failure
+from quorate.base.errors import StorageError
+from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
+from quorate.base.ports import Space, WriteOperation
+from quorate.dynamo.gossip.gather import Answers, GatherOperation
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.replica import Replica
+from quorate.net.waits import Wait, admission, pause, run
 from quorate.node.indexes.backfill import RECORDS_PER_OPERATION, RETRY_MS
 from quorate.node.indexes.coverage import complete, uncovered
 from quorate.node.indexes.entries import IndexEntries
 from quorate.node.indexes.feed_list import Feed
-from quorate.node.peers.gather import Answers, GatherOperation
-from quorate.node.peers.steps import Wait, admission, pause, run
-from quorate.node.serving.coordinator import Coordinator
-from quorate.node.serving.replica import Replica
+from quorate.node.indexes.feed_protocol import POLL_MS, START_AGAIN, FeedList, FeedRequest, Position
+from quorate.node.messages import FeedAsk, FeedReply, Message, Status
+from quorate.node.store import Failure
 
 log = logging.getLogger(__name__)
 

@@ -12,18 +12,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorate.core.errors import StorageError
-from quorate.core.indexes.queries import EntriesPage, EntriesRequest, merged
-from quorate.core.limits import LIST_PAGE_KEYS_MAX, SLOTS
-from quorate.core.messages import IndexAsk, IndexReply, Message, Status
-from quorate.core.store import Failure
+from quorate.base.errors import StorageError
+from quorate.base.limits import LIST_PAGE_KEYS_MAX, SLOTS
+from quorate.dynamo.gossip.gather import Answers, GatherOperation
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.replica import Replica
+from quorate.net.waits import Wait, pause
 from quorate.node.indexes.coverage import complete, uncovered
 from quorate.node.indexes.entries import IndexEntries
-from quorate.node.peers.gather import Answers, GatherOperation
-from quorate.node.peers.steps import Wait, pause
-from quorate.node.ring.keeper import RingKeeper
-from quorate.node.serving.coordinator import Coordinator
-from quorate.node.serving.replica import Replica
+from quorate.node.indexes.queries import EntriesPage, EntriesRequest, merged
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.messages import IndexAsk, IndexReply, Message, Status
+from quorate.node.store import Failure
 
 ATTEMPTS_MAX: Final = 3
 RING_DELAY_MS: Final = 20

@@ -1,4 +1,4 @@
-"""The indexes as a node offers them (`core.store.Indexes`)."""
+"""The indexes as a node offers them (`node.store.Indexes`)."""
 
 from __future__ import annotations
 
@@ -7,24 +7,24 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.core.errors import CallerError, StorageError
-from quorate.core.indexes.declarations import FEED, Index, IndexChange, changed, feed_in
-from quorate.core.indexes.feeds import FeedList, FeedRequest
-from quorate.core.indexes.queries import EntriesPage, EntriesRequest, IndexDocument, IndexesDocument
-from quorate.core.messages import IndexProgressAsk, IndexProgressReply
-from quorate.core.ring.metadata import ClusterMetadata
-from quorate.core.store import Failure
+from quorate.base.errors import CallerError, StorageError
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.replica import Replica
+from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.net.waits import answers, run
+from quorate.node.buckets.bucket_changes import known_everywhere
 from quorate.node.indexes.backfill import Backfill
+from quorate.node.indexes.declarations import FEED, Index, IndexChange, changed, feed_in
 from quorate.node.indexes.entries import IndexEntries
+from quorate.node.indexes.feed_protocol import FeedList, FeedRequest
 from quorate.node.indexes.feeds import Feeds
 from quorate.node.indexes.lookup import Lookup
-from quorate.node.peers.steps import answers, run
-from quorate.node.ring.bucket_changes import known_everywhere
-from quorate.node.ring.decisions import RingDecisions
-from quorate.node.ring.keeper import RingKeeper
-from quorate.node.ring.obstacles import no_majority
-from quorate.node.serving.coordinator import Coordinator
-from quorate.node.serving.replica import Replica
+from quorate.node.indexes.queries import EntriesPage, EntriesRequest, IndexDocument, IndexesDocument
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.paxos.decisions import RingDecisions
+from quorate.node.membership.plans.obstacles import no_majority
+from quorate.node.messages import IndexProgressAsk, IndexProgressReply
+from quorate.node.store import Failure
 
 PROGRESS_TIMEOUT_MS: Final = 500
 

@@ -15,9 +15,9 @@ import logging
 from bisect import bisect_right
 from typing import Final
 
-from quorate.core.buckets import majority
-from quorate.node.ports import Ports
-from quorate.node.view import ClusterView
+from quorate.base.node_ports import Ports
+from quorate.dynamo.ring.buckets import majority
+from quorate.dynamo.ring.view import ClusterView
 
 _ADVICE: Final = "Correct the clock, and run chrony or systemd-timesyncd on all hosts"
 

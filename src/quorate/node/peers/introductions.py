@@ -7,7 +7,7 @@ exchanges all start from there, so none of them ever meets a store that has not 
 
 Messages about the ring do not wait: a node may need them to learn who its peers are.
 
-The answer is also the first measurement of how far away the peer is (`core.membership.failure_detector`).
+The answer is also the first measurement of how far away the peer is (`dynamo.gossip.failure_detector`).
 
 Invariant: an introduction that is lost is repeated for as long as the connection lasts.
 """
@@ -17,11 +17,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorate.core.messages import Introduction, IntroductionReply, Message, StoreState
-from quorate.node.peers.gather import Answers, ask
-from quorate.node.peers.peers import Peers
-from quorate.node.ports import Ports
-from quorate.node.view import ClusterView
+from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.gather import Answers, ask
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.ring.view import ClusterView
+from quorate.node.messages import Introduction, IntroductionReply, Message, StoreState
 
 FIRST_TIMEOUT_MS: Final = 500
 TIMEOUT_MAX_MS: Final = 8_000

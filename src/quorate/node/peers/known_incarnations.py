@@ -1,7 +1,7 @@
-"""The incarnations of stores, as this node and its peers remember them (`core.membership.incarnations` has the rules).
+"""The incarnations of stores, as this node and its peers remember them (`node.peers.incarnations` has the rules).
 
 A store trusts the markers beside its records, and votes on the ring, because it remembers what it has done. An older
-copy of it has forgotten some of that. The machine's memory may know (`core.ports.Witness`); if it is silent, the peers
+copy of it has forgotten some of that. The machine's memory may know (`base.ports.Witness`); if it is silent, the peers
 do: each remembers, durably, the latest incarnation that it has met of every other member. So a store that may be a copy
 
 - serves as soon as one peer is connected, as the transport refuses a copy that runs beside its original; or after
@@ -32,10 +32,20 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from quorate.core.causality.actor import EPOCH_MASK
-from quorate.core.errors import PeerError, StorageError
-from quorate.core.limits import PEER_SILENCE_TIMEOUT_MS
-from quorate.core.membership.incarnations import (
+from quorate.base.errors import PeerError, StorageError
+from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Space
+from quorate.dynamo.gossip.gather import ask
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.actor import EPOCH_MASK
+from quorate.dynamo.versions.storage import Storage
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.paxos.protocol import majority
+from quorate.node.messages import Probe
+from quorate.node.peers.incarnations import (
     COEXISTENCE_MS,
     CONTACTS_MAX,
     INCARNATIONS_MAX,
@@ -48,17 +58,7 @@ from quorate.core.membership.incarnations import (
     encode_greeting,
     judge,
 )
-from quorate.core.membership.ring_consensus import majority
-from quorate.core.messages import Probe
-from quorate.core.ports import Space
-from quorate.node.healing.filling import Filling
-from quorate.node.peers.gather import ask
-from quorate.node.peers.peers import Peers
-from quorate.node.ports import Ports
-from quorate.node.ring.keeper import RingKeeper
-from quorate.node.storage.documents import load_whole, sealed
-from quorate.node.storage.storage import Storage
-from quorate.node.view import ClusterView
+from quorate.storage.documents import load_whole, sealed
 
 log = logging.getLogger(__name__)
 

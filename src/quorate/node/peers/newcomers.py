@@ -1,13 +1,13 @@
 """Newcomers: connected peers that this node's ring does not have, and that say they are members of a newer one.
 
-They have proved the membership key (`core.ring.secrets`). So could every node that ever was a member, and whoever has
-read its disk. So a newcomer reads and changes nothing until this node's ring has it. A request that names a newer ring
-waits for that (`node.ring.keeper`), any other is dropped.
+They have proved the membership key (`node.membership.secrets`). So could every node that ever was a member, and whoever
+has read its disk. So a newcomer reads and changes nothing until this node's ring has it. A request that names a newer
+ring waits for that (`node.membership.current_ring`), any other is dropped.
 
 The ring that it brings, and what it says of its store, is believed only if this node cannot find out by itself. With a
 majority of the voters that it knows in reach, it can: one of them has accepted what was decided, and has it, or
-completes the vote. Without, it may have been away for so long that only newcomers are left, or was set
-back to a time when it was alone.
+completes the vote. Without, it may have been away for so long that only newcomers are left, or was set back to a time
+when it was alone.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.core.membership import gossip
-from quorate.core.membership import ring_consensus as consensus
-from quorate.core.membership.ring_ledger import Memory
-from quorate.core.messages import Introduction, IntroductionReply, Message, Probe, ProbeReply
-from quorate.node.peers.dispatch import Dispatch
-from quorate.node.ports import Ports
-from quorate.node.ring.keeper import RingKeeper
+from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip import gossip
+from quorate.net.dispatch import Dispatch
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.paxos import protocol as consensus
+from quorate.node.membership.paxos.ledger import Memory
+from quorate.node.messages import Introduction, IntroductionReply, Message, Probe, ProbeReply
 
 _RING_NEWS: Final = (
     consensus.Announcement,

@@ -12,11 +12,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorate.core.limits import PUBLISHED_WAITING_BYTES_MAX
-from quorate.core.messages import Published
-from quorate.node.peers.dispatch import Dispatch
-from quorate.node.ports import Ports
-from quorate.node.view import ClusterView
+from quorate.base.limits import PUBLISHED_WAITING_BYTES_MAX
+from quorate.base.node_ports import Ports
+from quorate.dynamo.ring.view import ClusterView
+from quorate.net.dispatch import Dispatch
+from quorate.node.messages import Published
 
 Deliver = Callable[[bytes, bytes, bool], None]
 """deliver(channel, message, sharded)"""

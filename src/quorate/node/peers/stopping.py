@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorate.core.messages import Probe, Stopping
-from quorate.node.load import Load
+from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.ring.view import ClusterView
+from quorate.net.waits import answers, pause, run
+from quorate.node.messages import Probe, Stopping
 from quorate.node.peers.introductions import Introductions
-from quorate.node.peers.peers import Peers
-from quorate.node.peers.steps import answers, pause, run
-from quorate.node.ports import Ports
-from quorate.node.view import ClusterView
 
 PATIENCE_MS: Final = 500
 """For each step: the peers' answers, and the requests in flight."""

@@ -1,97 +1,143 @@
-"""Gathers the hot keys, large keys, slow commands and history of all members (`core.activity`)."""
+"""What is hot, large or slow in a cluster, and its last hour: the documents, and the interface that gives them.
+
+Names and arguments are text, with `\\xNN` for bytes that are not UTF-8. Only admins may see these documents.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final, TypeVar
+from collections.abc import Callable, Mapping
+from typing import Final, Protocol
 
 import msgspec
+from msgspec.structs import replace
 
-from quorate.core.activity import (
-    TOP_MAX,
-    HistoryDocument,
-    HotKey,
-    NodeHistory,
-    SlowEntry,
-    TopDocument,
-    merged_top,
-    text_of,
-)
-from quorate.core.command_log import CommandLog
-from quorate.core.keyspace import bucket_name
-from quorate.core.messages import ActivityAsk, ActivityReply, Status
-from quorate.node.peers.steps import Wait, answers, run, together
-from quorate.node.reports.large_keys import LargeKeys
-from quorate.node.serving.coordinator import Coordinator
-
-T = TypeVar("T")
-
-TIMEOUT_MS: Final = 3_000
+TOP_MAX: Final = 32
+STEP_MS: Final = 5_000
+POINTS_MAX: Final = 720
+EVENTS_MAX: Final = 100
 
 
-class ActivityReports:
-    """Implements `core.activity.Activity`. `own_history(since_ms)` gives this node's part of the history."""
+class HotKey(msgspec.Struct, frozen=True):
+    """Rates are estimates for the last minute."""
 
-    def __init__(self, coordinator: Coordinator, log: CommandLog, own_history: Callable[[int], NodeHistory]) -> None:
-        self._ports = coordinator.ports
-        self._view = coordinator.view
-        self._peers = coordinator.peers
-        self._traffic = coordinator.load.traffic
-        self._log = log
-        self._own_history = own_history
-        self._large_keys = LargeKeys(coordinator)
-        self._peers.dispatch.register({ActivityAsk: self._on_ask, ActivityReply: self._peers.dispatch.on_reply})
+    bucket: str
+    key: str
+    key_base64: bytes
+    reads_per_s: float
+    writes_per_s: float
 
-    def end_period(self) -> None:
-        """Call this every `STEP_MS`."""
-        self._traffic.end_period(self._ports.clock.monotonic_ms())
-        run(self._large_keys.check_grown(), lambda _: None)
 
-    def stop(self) -> None:
-        self._large_keys.stop()
+class LargeKey(msgspec.Struct, frozen=True):
+    """The size is that of `MEMORY USAGE`."""
 
-    def top(self, reply: Callable[[TopDocument], None]) -> None:
-        run(self._gather(TopDocument, True, 0), lambda parts: reply(merged_top(*parts)))
+    bucket: str
+    key: str
+    key_base64: bytes
+    type: str
+    size_bytes: int
 
-    def history(self, since_ms: int, reply: Callable[[HistoryDocument], None]) -> None:
-        now_ms = self._ports.clock.wall_ms()
-        run(self._gather(NodeHistory, False, since_ms), lambda parts: reply(HistoryDocument(now_ms, *parts)))
 
-    async def _gather(self, kind: type[T], top: bool, since_ms: int) -> tuple[dict[str, T], list[str]]:
-        """The parts by node, and the nodes that sent none."""
-        view, peers = self._view, self._peers
-        asked = [one for one in view.other_numbers if peers.usable(one)]
+class SlowEntry(msgspec.Struct, frozen=True):
+    """A command from the slow log of a node."""
 
-        def question(number: int) -> ActivityAsk:
-            return ActivityAsk(number, top, since_ms)
+    node: str
+    unix_ms: int
+    duration_ms: float
+    command: list[str]
+    client: str
 
-        here = Wait[dict[int, ActivityReply]](
-            lambda resume: run(self._answer(question(0)), lambda one: resume({self._ports.number: one}))
-        )
-        mine, theirs = await together([here, answers(peers, asked, question, TIMEOUT_MS)])
-        replies = mine | theirs
-        parts = {peers.names([one])[0]: msgspec.json.decode(replies[one].report, type=kind) for one in sorted(replies)}
-        return parts, peers.names([one for one in view.other_numbers if one not in replies])
 
-    def _on_ask(self, member: int, message: ActivityAsk, age_ms: float) -> None:
-        def send(reply: ActivityReply) -> None:
-            self._ports.transport.send(member, reply)
+class TopDocument(msgspec.Struct, frozen=True):
+    """The hottest keys, the largest keys and the slowest commands."""
 
-        run(self._answer(message), send)
+    hot_keys: list[HotKey]
+    large_keys: list[LargeKey]
+    slow_commands: list[SlowEntry]
+    searched: float
+    """The share of the data that the search for large keys has covered. Ask again until it is 1."""
+    missing: list[str] = []
+    """Nodes whose figures are not included."""
 
-    async def _answer(self, ask: ActivityAsk) -> ActivityReply:
-        part = await self._own_top() if ask.top else self._own_history(ask.since_ms)
-        return ActivityReply(ask.id, Status.OK, msgspec.json.encode(part))
 
-    async def _own_top(self) -> TopDocument:
-        clock, name = self._ports.clock, self._peers.names([self._ports.number])[0]
-        hot = [
-            HotKey(text_of(bucket_name(bucket)), text_of(key), key, reads, writes)
-            for bucket, key, reads, writes in self._traffic.hottest(clock.monotonic_ms())
-        ]
-        slow = [
-            SlowEntry(name, one.unix_ms, one.duration_us / 1000, [text_of(part) for part in one.arguments], one.address)
-            for one in self._log.slowest(clock.wall_ms(), TOP_MAX)
-        ]
-        large = await self._large_keys.largest()
-        return TopDocument(hot, large, slow, self._large_keys.searched)
+class Point(msgspec.Struct, frozen=True):
+    """One node during the five seconds before `unix_ms`. A latency is null if there were no requests."""
+
+    unix_ms: int
+    gets_per_s: float
+    puts_per_s: float
+    failures_per_s: float
+    get_p50_ms: float | None
+    get_p99_ms: float | None
+    put_p50_ms: float | None
+    put_p99_ms: float | None
+    hints: int
+    data_bytes: int
+    memory_bytes: int
+    cores: float
+
+
+class Event(msgspec.Struct, frozen=True):
+    """A line of a node's log."""
+
+    unix_ms: int
+    level: str
+    text: str
+
+
+class LastBackup(msgspec.Struct, frozen=True):
+    """A node's part of the last backup since the node started."""
+
+    id: str
+    state: str
+    reason: str
+    total_bytes: int
+    done_bytes: int
+    seconds: float
+
+
+class NodeHistory(msgspec.Struct, frozen=True):
+    """What one node keeps in memory about its past."""
+
+    points: list[Point]
+    events: list[Event]
+    backup: LastBackup | None
+
+
+class HistoryDocument(msgspec.Struct, frozen=True):
+    """Up to an hour of figures and the recent events, by node."""
+
+    unix_ms: int
+    nodes: dict[str, NodeHistory]
+    missing: list[str]
+
+
+class Activity(Protocol):
+    """Asks all members. Each call replies once, without the members that do not answer in time."""
+
+    def top(self, reply: Callable[[TopDocument], None]) -> None: ...
+
+    def history(self, since_ms: int, reply: Callable[[HistoryDocument], None]) -> None: ...
+
+
+def text_of(raw: bytes) -> str:
+    return raw.decode(errors="backslashreplace")
+
+
+def merged_top(parts: Mapping[str, TopDocument], missing: list[str]) -> TopDocument:
+    """Each request is sampled by one node, so rates add up. Several replicas may report one large key."""
+    hot: dict[tuple[str, bytes], HotKey] = {}
+    large: dict[tuple[str, bytes], LargeKey] = {}
+    for part in parts.values():
+        for one in part.hot_keys:
+            before = hot.get((one.bucket, one.key_base64)) or replace(one, reads_per_s=0, writes_per_s=0)
+            reads, writes = before.reads_per_s + one.reads_per_s, before.writes_per_s + one.writes_per_s
+            hot[one.bucket, one.key_base64] = replace(one, reads_per_s=round(reads, 2), writes_per_s=round(writes, 2))
+        large |= {(one.bucket, one.key_base64): one for one in part.large_keys}
+    slow = [one for part in parts.values() for one in part.slow_commands]
+    return TopDocument(
+        sorted(hot.values(), key=lambda one: -one.reads_per_s - one.writes_per_s)[:TOP_MAX],
+        sorted(large.values(), key=lambda one: -one.size_bytes)[:TOP_MAX],
+        sorted(slow, key=lambda one: -one.duration_ms)[:TOP_MAX],
+        min([part.searched for part in parts.values()], default=0.0),
+        missing,
+    )

@@ -1,4 +1,4 @@
-"""Estimates the keys and bytes of buckets, page by page (`core.bucket_sizes`).
+"""Estimates the keys and bytes of buckets, page by page (`node.reports.bucket_sizes`).
 
 Every member in reach counts the partitions of which it is the first replica in reach, and the node that was asked adds
 the figures. A member merges its partitions in the order of their stored buckets, so a page costs one seek for each
@@ -19,23 +19,23 @@ from typing import Final
 
 import msgspec
 
-from quorate.core.bucket_sizes import BUCKETS_PER_PAGE_MAX, BucketSize, SizesPage, SizesRequest
-from quorate.core.causality.dotted_version_vectors import live_siblings
-from quorate.core.envelope import unpack
-from quorate.core.errors import DamagedRecord, StorageError
-from quorate.core.generations import generation_of
-from quorate.core.keyspace import bucket_name, prefix_end
-from quorate.core.limits import MIB, SCAN_CHUNK_BYTES
-from quorate.core.messages import CensusAsk, CensusReply, Status
-from quorate.core.pages.layout import member_bytes
-from quorate.core.ports import Space
-from quorate.core.ranges import STORED_BUCKET_BYTES_MAX
-from quorate.core.record import decode_record
-from quorate.core.store import Failure
-from quorate.node.peers.steps import Wait, answers, pause, run, together
-from quorate.node.serving.coordinator import Coordinator
-from quorate.node.storage.bucket_ranges import bucket_prefix, first_bucket
-from quorate.node.view import Placement
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.keyspace import bucket_name, prefix_end
+from quorate.base.limits import MIB, SCAN_CHUNK_BYTES
+from quorate.base.ports import Space
+from quorate.base.ranges import STORED_BUCKET_BYTES_MAX
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.ring.view import Placement
+from quorate.dynamo.versions.dotted_version_vectors import live_siblings
+from quorate.dynamo.versions.record import decode_record
+from quorate.net.waits import Wait, answers, pause, run, together
+from quorate.node.buckets.bucket_ranges import bucket_prefix, first_bucket
+from quorate.node.expiry.key_epochs import generation_of
+from quorate.node.messages import CensusAsk, CensusReply, Status
+from quorate.node.pages.layout import member_bytes
+from quorate.node.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, BucketSize, SizesPage, SizesRequest
+from quorate.node.store import Failure
+from quorate.storage.envelope import unpack
 
 DECODED_MAX: Final = 4_000
 """Records of one bucket that a member decodes."""
@@ -132,7 +132,7 @@ class BucketCensus:
         self._peers.dispatch.register({CensusAsk: self._on_ask, CensusReply: self._peers.dispatch.on_reply})
 
     def page(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
-        """See `core.store.ClusterAdmin.bucket_sizes`."""
+        """See `node.store.ClusterAdmin.bucket_sizes`."""
         try:
             after = bytes.fromhex(request.cursor)
         except ValueError:

@@ -7,31 +7,31 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.core.causality.actor import epoch_of, member_of
-from quorate.core.cells import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, cells_of_type
-from quorate.core.envelope import digest_of
-from quorate.core.errors import DamagedRecord, StorageError
-from quorate.core.feature_level import FEATURE_LEVEL_MAX
-from quorate.core.generations import generation_of
-from quorate.core.keyspace import canonical_name, slot_of_name, storage_key
-from quorate.core.messages import Message, Read, ReadReply, Status, StatusReply, StatusRequest
-from quorate.core.pages.layout import are_paged, paged_in
-from quorate.core.record import TOMBSTONE, Actor, Record, decode_record
-from quorate.core.ring.regions import tokens_by_member
-from quorate.core.ring.risks import Risk, risks
-from quorate.core.store import Admin
-from quorate.node.fence import Fence
-from quorate.node.healing.filling import Filling
-from quorate.node.load import Load
-from quorate.node.peers.gather import Answers, GatherOperation, ask
-from quorate.node.peers.peers import Peers
-from quorate.node.ports import Ports
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
+from quorate.base.node_ports import Ports
+from quorate.base.read_only import Fence
+from quorate.dynamo.gossip.gather import Answers, GatherOperation, ask
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.ring.regions import tokens_by_member
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.actor import epoch_of, member_of
+from quorate.dynamo.versions.record import TOMBSTONE, Actor, Record, decode_record
+from quorate.dynamo.versions.storage import Storage
+from quorate.node.crdt.elements import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, cells_of_type
+from quorate.node.expiry.key_epochs import generation_of
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.plans.obstacles import removal_of
+from quorate.node.membership.plans.risks import Risk, risks
+from quorate.node.messages import Message, Read, ReadReply, Status, StatusReply, StatusRequest
+from quorate.node.pages.layout import are_paged, paged_in
 from quorate.node.reports.region_lag import RegionLag, regions_document
-from quorate.node.ring.keeper import RingKeeper
-from quorate.node.ring.obstacles import removal_of
-from quorate.node.serving.coordinator import Coordinator
-from quorate.node.storage.storage import Storage
-from quorate.node.view import ClusterView
+from quorate.node.store import Admin
+from quorate.storage.envelope import digest_of
 
 AWAY_MS: Final = 60_000.0
 """A member that cannot be reached for so long may be lost. A restart takes less."""
@@ -218,7 +218,7 @@ class Inspection:
         )
 
     def _warnings(self, members: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        """What the loss of one host could cost (`core.ring.risks`), with what to do about it."""
+        """What the loss of one host could cost (`node.membership.plans.risks`), with what to do about it."""
         view = self._view
         if not view.serves:
             return []  # By an old ring.

@@ -16,22 +16,22 @@ from typing import Final
 import msgspec
 from xxhash import xxh32_intdigest
 
-from quorate.core.bucket_sizes import BUCKETS_PER_PAGE_MAX
-from quorate.core.buckets import DEFAULTS
-from quorate.core.causality.dotted_version_vectors import resolve_last_write_wins
-from quorate.core.envelope import unpack
-from quorate.core.errors import StorageError
-from quorate.core.generations import lives
-from quorate.core.key_counts import CountRequest
-from quorate.core.keyspace import bucket_name, is_storage_key, prefix_end, storage_key
-from quorate.core.limits import SCAN_CHUNK_BYTES
-from quorate.core.messages import CountAsk, CountReply, Status
-from quorate.core.ports import Space
-from quorate.core.record import decode_record
-from quorate.node.peers.steps import Wait, answers, pause, run, together
-from quorate.node.serving.coordinator import Coordinator
-from quorate.node.storage.bucket_ranges import first_bucket
-from quorate.node.view import BucketView, Placement
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import bucket_name, is_storage_key, prefix_end, storage_key
+from quorate.base.limits import SCAN_CHUNK_BYTES
+from quorate.base.ports import Space
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
+from quorate.dynamo.versions.record import decode_record
+from quorate.net.waits import Wait, answers, pause, run, together
+from quorate.node.buckets.bucket_ranges import first_bucket
+from quorate.node.expiry.key_epochs import lives
+from quorate.node.messages import CountAsk, CountReply, Status
+from quorate.node.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX
+from quorate.node.reports.key_counts import CountRequest
+from quorate.storage.envelope import unpack
 
 CHUNK_RECORDS: Final = 256
 PAGE_MS: Final = 250
@@ -58,7 +58,7 @@ class KeyCount:
         self._peers.dispatch.register({CountAsk: self._on_ask, CountReply: self._peers.dispatch.on_reply})
 
     def count(self, request: CountRequest, reply: Callable[[int | None], None]) -> None:
-        """See `core.store.ClusterAdmin.count_keys`."""
+        """See `node.store.ClusterAdmin.count_keys`."""
         run(self._total(request), reply)
 
     async def _total(self, request: CountRequest) -> int | None:

@@ -1,6 +1,6 @@
 """Finds the largest keys of one node.
 
-Two sources feed one short list. Writes name the keys that may have grown (`core.traffic`), so a new large key appears
+Two sources feed one short list. Writes name the keys that may have grown (`base.traffic`), so a new large key appears
 within seconds in a store of any size. A search of the disk finds the others. It runs only after an operator has asked,
 as background work, over the partitions of which this node is the first replica in reach.
 """
@@ -11,17 +11,17 @@ from typing import Final
 
 import msgspec
 
-from quorate.core.activity import TOP_MAX, LargeKey, text_of
-from quorate.core.envelope import unpack
-from quorate.core.errors import DamagedRecord, StorageError
-from quorate.core.key_summary import KeySummary, summary_of
-from quorate.core.keyspace import bucket_name, split_storage_key, storage_key
-from quorate.core.limits import MIB, SCAN_CHUNK_BYTES
-from quorate.core.ports import Space
-from quorate.core.record import decode_record
-from quorate.core.store import got
-from quorate.node.peers.steps import admission, pause, run
-from quorate.node.serving.coordinator import Coordinator
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.keyspace import bucket_name, split_storage_key, storage_key
+from quorate.base.limits import MIB, SCAN_CHUNK_BYTES
+from quorate.base.ports import Space
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.versions.record import decode_record
+from quorate.net.waits import admission, pause, run
+from quorate.node.reports.activity import TOP_MAX, LargeKey, text_of
+from quorate.node.reports.key_summary import KeySummary, summary_of
+from quorate.node.store import got
+from quorate.storage.envelope import unpack
 
 CHUNK_RECORDS: Final = 256
 CHUNK_PAUSE_MS: Final = 5

@@ -14,14 +14,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from quorate.core.buckets import DEFAULTS
-from quorate.core.membership.gossip import MemberFacts
-from quorate.node.fence import Fence
-from quorate.node.healing.filling import Filling
-from quorate.node.peers.peers import Peers
-from quorate.node.ports import Ports
-from quorate.node.ring.keeper import RingKeeper
-from quorate.node.view import ClusterView
+from quorate.base.node_ports import Ports
+from quorate.base.read_only import Fence
+from quorate.dynamo.gossip.gossip import MemberFacts
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.view import ClusterView
+from quorate.node.membership.current_ring import RingKeeper
 
 PATIENCE_MS: Final = 5_000.0
 """A member that has not connected for so long after a start is down, and delivers nothing."""

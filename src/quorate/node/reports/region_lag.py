@@ -10,13 +10,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.core.ring.regions import members_by_region
-from quorate.core.ring.ring import Member
-from quorate.node.peers.peers import Peers
-from quorate.node.ports import Ports
-from quorate.node.serving.far_copies import FarCopies
-from quorate.node.storage.hints import HintStore
-from quorate.node.view import ClusterView
+from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.hints.store import HintStore
+from quorate.dynamo.ring.regions import members_by_region
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.view import ClusterView
+from quorate.node.regions.replication import FarCopies
 
 Document = dict[str, Any]
 

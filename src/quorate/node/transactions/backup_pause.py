@@ -16,10 +16,10 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeVar
 
-from quorate.core.limits import BACKUP_DRAIN_MS_MAX, BACKUP_PAUSE_LEASE_MS
-from quorate.node.peers.steps import pause, run
-from quorate.node.ports import Ports
-from quorate.node.storage.register_store import RegisterStore
+from quorate.base.limits import BACKUP_DRAIN_MS_MAX, BACKUP_PAUSE_LEASE_MS
+from quorate.base.node_ports import Ports
+from quorate.net.waits import pause, run
+from quorate.node.consensus.register_store import RegisterStore
 
 T = TypeVar("T")
 _LOOK_MS: Final = 5

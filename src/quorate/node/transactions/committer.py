@@ -11,12 +11,19 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.core import limits
-from quorate.core.changes import IF_UNCHANGED, Outcomes, long_write_ms
-from quorate.core.keyspace import bucket_name
-from quorate.core.record_types import CommitMark, Context, Intent, KeyName, Step
-from quorate.core.store import Failure, GetResult, PutReply, PutRequest, PutResult
-from quorate.core.transactions import (
+from quorate.base import limits
+from quorate.base.keyspace import bucket_name
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.versions.record_types import CommitMark, Context, Intent, KeyName, Step
+from quorate.net.waits import pause, run
+from quorate.node.buckets.live_buckets import is_refusal
+from quorate.node.consensus.watches import Watches
+from quorate.node.crdt.changes import IF_UNCHANGED, Outcomes, long_write_ms
+from quorate.node.pages.replica.tree_builder import TreeBuilder
+from quorate.node.store import Failure, GetResult, PutReply, PutRequest, PutResult
+from quorate.node.transactions.backup_pause import BackupPause
+from quorate.node.transactions.commit_records import FORGET_AFTER_MS, OwnMarks
+from quorate.node.transactions.protocol import (
     ABORTED,
     APPLY,
     COMMIT,
@@ -33,14 +40,7 @@ from quorate.core.transactions import (
     Watch,
     primary_of,
 )
-from quorate.node.peers.steps import pause, run
-from quorate.node.registers.watches import Watches
-from quorate.node.serving.coordinator import Coordinator
-from quorate.node.serving.live_buckets import is_refusal
-from quorate.node.serving.tree_builder import TreeBuilder
-from quorate.node.transactions.backup_pause import BackupPause
-from quorate.node.transactions.guesses import guess
-from quorate.node.transactions.own_marks import FORGET_AFTER_MS, OwnMarks
+from quorate.node.transactions.speculative_reads import guess
 from quorate.node.transactions.steps import Answer, ask_primary, send, send_some, send_to_all
 
 _AGAIN: Final = CommitResult(False)
@@ -51,7 +51,7 @@ _TOO_MANY_NAMES: Final = f"the names of a transaction's keys have at most {limit
 
 
 class Committer:
-    """Implements `core.transactions.Transactions`."""
+    """Implements `node.transactions.protocol.Transactions`."""
 
     def __init__(self, coordinator: Coordinator, backup_pause: BackupPause) -> None:
         self._coordinator = coordinator

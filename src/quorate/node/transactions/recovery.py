@@ -12,12 +12,16 @@ from __future__ import annotations
 from collections.abc import Coroutine, Sequence
 from typing import Any, Final
 
-from quorate.core import limits
-from quorate.core.intents import Blocked
-from quorate.core.keyspace import split_storage_key
-from quorate.core.record_types import CommitMark, Intent, KeyName, Pending, Step
-from quorate.core.store import PutRequest
-from quorate.core.transactions import (
+from quorate.base import limits
+from quorate.base.keyspace import split_storage_key
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.versions.record_types import CommitMark, Intent, KeyName, Pending, Step
+from quorate.net.waits import Wait, pause, run, together
+from quorate.node.crdt.key_queues import WaitingRequest
+from quorate.node.store import PutRequest
+from quorate.node.transactions.backup_pause import BackupPause
+from quorate.node.transactions.intents import Blocked
+from quorate.node.transactions.protocol import (
     ABORT,
     ABORTED,
     APPLY,
@@ -29,10 +33,6 @@ from quorate.core.transactions import (
     OPEN,
     RESERVE,
 )
-from quorate.node.peers.steps import Wait, pause, run, together
-from quorate.node.serving.coordinator import Coordinator
-from quorate.node.serving.key_queues import WaitingRequest
-from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.steps import ask_primary, send_to_all
 
 LOOK_INTERVAL_MS: Final = 1_000

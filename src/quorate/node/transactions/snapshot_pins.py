@@ -1,4 +1,5 @@
-"""A member's side of a snapshot (`core.snapshots`): it pauses transactions, pins its store, and reads the pin."""
+"""A member's side of a snapshot (`node.transactions.snapshots`): it pauses transactions, pins its store, and reads the
+pin."""
 
 from __future__ import annotations
 
@@ -6,11 +7,16 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.core.errors import Overloaded, StorageError
-from quorate.core.keyspace import storage_key
-from quorate.core.messages import Message, SnapshotRead, SnapshotReply, SnapshotRows, SnapshotStep, Status
-from quorate.core.ports import Pin
-from quorate.core.snapshots import (
+from quorate.base.errors import Overloaded, StorageError
+from quorate.base.keyspace import storage_key
+from quorate.base.ports import Pin
+from quorate.dynamo.gossip.gather import Answers, GatherOperation
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.net.waits import Wait
+from quorate.node.messages import Message, SnapshotRead, SnapshotReply, SnapshotRows, SnapshotStep, Status
+from quorate.node.pages.replica.logged_pin import LoggedPin
+from quorate.node.transactions.backup_pause import BackupPause
+from quorate.node.transactions.snapshots import (
     CLOSE,
     DRAIN,
     FREEZE,
@@ -24,11 +30,6 @@ from quorate.core.snapshots import (
     SNAPSHOTS_MAX,
     SNAPSHOTS_PER_BUCKET_MAX,
 )
-from quorate.node.peers.gather import Answers, GatherOperation
-from quorate.node.peers.steps import Wait
-from quorate.node.serving.coordinator import Coordinator
-from quorate.node.storage.logged_pin import LoggedPin
-from quorate.node.transactions.backup_pause import BackupPause
 
 _REST_OWED_MS_MAX: Final = 400
 """A member that owes less rest begins a pause, so exports that start together do not refuse each other."""

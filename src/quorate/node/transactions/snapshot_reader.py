@@ -1,4 +1,4 @@
-"""Reads one snapshot (`core.snapshots`) from the members' pins, by the ring of its moment.
+"""Reads one snapshot (`node.transactions.snapshots`) from the members' pins, by the ring of its moment.
 
 All replicas of a key are asked, and a majority must answer. A member that fails once is not asked again.
 
@@ -12,23 +12,23 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from quorate.core.buckets import DEFAULTS
-from quorate.core.envelope import unpack
-from quorate.core.errors import DamagedRecord
-from quorate.core.intents import if_committed, is_marked
-from quorate.core.keyspace import bucket_name, key_hash, prefix_end, split_storage_key, storage_key
-from quorate.core.limits import MIB
-from quorate.core.messages import SCAN_PARTITIONS_MAX, SnapshotRead, SnapshotReply, SnapshotRows, Status
-from quorate.core.pages.merge import synced
-from quorate.core.pages.missing import PagesMissing
-from quorate.core.pages.page_set import PageSet, id_of, page_key, rows_in
-from quorate.core.record_types import Intent, Record
-from quorate.core.registers import Merge, is_majority, latest, pending_in, pending_of, register_of_peer
-from quorate.core.snapshots import SNAPSHOT_ROWS_MAX, Entry, Place
-from quorate.core.store import Failure, got
-from quorate.node.serving.coordinator import Coordinator
+from quorate.base.errors import DamagedRecord
+from quorate.base.keyspace import bucket_name, key_hash, prefix_end, split_storage_key, storage_key
+from quorate.base.limits import MIB
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.view import BucketView
+from quorate.dynamo.versions.record_types import Intent, Record
+from quorate.node.consensus.registers import Merge, is_majority, latest, pending_in, pending_of, register_of_peer
+from quorate.node.messages import SCAN_PARTITIONS_MAX, SnapshotRead, SnapshotReply, SnapshotRows, Status
+from quorate.node.pages.merge import synced
+from quorate.node.pages.missing import PagesMissing
+from quorate.node.pages.page_set import PageSet, id_of, page_key, rows_in
+from quorate.node.store import Failure, got
+from quorate.node.transactions.intents import if_committed, is_marked
 from quorate.node.transactions.snapshot_pins import SnapshotPins
-from quorate.node.view import BucketView
+from quorate.node.transactions.snapshots import SNAPSHOT_ROWS_MAX, Entry, Place
+from quorate.storage.envelope import unpack
 
 _READ_MS: Final = 5_000
 _DISPUTED_BYTES_MAX: Final = 64 * MIB
@@ -45,7 +45,7 @@ class _Lost(Exception):
 
 
 class SnapshotReader:
-    """Implements `core.snapshots.Snapshot`."""
+    """Implements `node.transactions.snapshots.Snapshot`."""
 
     def __init__(
         self,

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from quorate.core.limits import FAN_OUT_REQUESTS_MAX
-from quorate.core.record_types import Context, Intent, KeyName, Step
-from quorate.core.store import Failure, PutRequest, PutResult
-from quorate.core.transactions import ABORTED, COMMITTED, OPEN
-from quorate.node.peers.steps import Wait, pause, together
-from quorate.node.serving.coordinator import Coordinator
+from quorate.base.limits import FAN_OUT_REQUESTS_MAX
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.versions.record_types import Context, Intent, KeyName, Step
+from quorate.net.waits import Wait, pause, together
+from quorate.node.store import Failure, PutRequest, PutResult
+from quorate.node.transactions.protocol import ABORTED, COMMITTED, OPEN
 
 Answer = PutResult | Failure
 _VERDICTS: Final = {(verdict,): verdict for verdict in (OPEN, COMMITTED, ABORTED)}

@@ -7,12 +7,12 @@ from contextlib import suppress
 from functools import partial
 
 from quorate.adapters.storage.snapshot import Snapshot
-from quorate.core.errors import StorageError
-from quorate.core.keyspace import prefix_end
-from quorate.core.pages.missing import PagesMissing
-from quorate.core.pages.page_log import PageLog, ids_in, log_prefix, split_entry_key
-from quorate.core.pages.page_set import PageSet, Rows, children_in, id_of, page_key, rows_in
-from quorate.core.ports import Space
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import prefix_end
+from quorate.base.ports import Space
+from quorate.node.pages.missing import PagesMissing
+from quorate.node.pages.page_log import PageLog, ids_in, log_prefix, split_entry_key
+from quorate.node.pages.page_set import PageSet, Rows, children_in, id_of, page_key, rows_in
 
 
 def _log_in(snapshot: Snapshot, key: bytes) -> PageLog:

@@ -23,16 +23,16 @@ from urllib.parse import quote
 import msgspec
 from xxhash import xxh3_128
 
+from quorate.base.errors import CallerError, NewerFormat, StartupError
+from quorate.base.limits import MIB
+from quorate.base.ports import Space
 from quorate.compat.backups import may_lack_traces
 from quorate.compat.levels import FIRST_LEVEL
-from quorate.core.backups import ID_FORMAT
-from quorate.core.errors import CallerError, NewerFormat, StartupError
-from quorate.core.limits import MIB
-from quorate.core.ports import Space
-from quorate.core.ring.coverage import straddles_conversion, uncovered_partitions
-from quorate.core.ring.metadata import ClusterMetadata
-from quorate.core.transaction_traces import UNKNOWN_TRACES, Traces
-from quorate.core.users import User, Users
+from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.node.restore.backups import ID_FORMAT
+from quorate.node.restore.coverage import straddles_conversion, uncovered_partitions
+from quorate.node.transactions.traces import UNKNOWN_TRACES, Traces
+from quorate.node.users.users import User, Users
 from quorate.server.directory.json_files import read_as, reason
 
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ class Part(msgspec.Struct, frozen=True):
     receives_hints: bool
     """Other nodes were delivering hints to this one."""
     epochs: int
-    """Above all that the node has used (`core.causality.actor`)."""
+    """Above all that the node has used (`dynamo.versions.actor`)."""
     files: list[StoredFile]
     feature_level: int = FIRST_LEVEL
     """The cluster's, after the copy was made. It is the file's format, so older programs refuse the part."""
@@ -118,7 +118,7 @@ class Backup(msgspec.Struct):
     """The names of the first keys whose records no restore can load."""
     buckets: set[bytes] = set()
     traces: dict[bytes, int] = {}
-    """Of the `conflicts=none` buckets that have any (`core.transaction_traces`)."""
+    """Of the `conflicts=none` buckets that have any (`node.transactions.traces`)."""
     untraced: set[bytes] = set()
     """Those of them that may have had transactions at the level before traces. A restore gives their keys a trace."""
 
@@ -152,7 +152,7 @@ class Backup(msgspec.Struct):
 
     @property
     def straddles_conversion(self) -> bool:
-        """See `core.ring.coverage.straddles_conversion`."""
+        """See `node.restore.coverage.straddles_conversion`."""
         return bool(self.readable) and straddles_conversion([part.cluster() for part in self.readable.values()])
 
     def uncovered(self) -> tuple[int, int]:

@@ -26,25 +26,25 @@ import msgspec
 
 from quorate.adapters.storage.readable import END, Gap, readable_pairs
 from quorate.adapters.storage.snapshot import Snapshot
-from quorate.core.causality.dotted_version_vectors import context_of, resolve_last_write_wins
-from quorate.core.causality.endings import with_names_restored
-from quorate.core.envelope import unpack
-from quorate.core.errors import DamagedRecord, StorageError
-from quorate.core.hints import split_hint_key, unpack_hint
-from quorate.core.intents import restored
-from quorate.core.keyspace import bucket_name, canonical_name, prefix_end, slot_of_name, split_storage_key, storage_key
-from quorate.core.merged_records import StoredRecord, merged_records
-from quorate.core.pages.layout import may_be_paged, roots_in
-from quorate.core.pages.merge import synced
-from quorate.core.pages.missing import PagesMissing
-from quorate.core.pages.page_set import PAGES, PageSet
-from quorate.core.ports import Space
-from quorate.core.record import Record, decode_record, encode_record
-from quorate.core.record_types import Ending, KeyName
-from quorate.core.registers import joined, may_have_pending
-from quorate.node.storage.endings import ENDINGS, endings_in
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.keyspace import bucket_name, canonical_name, prefix_end, slot_of_name, split_storage_key, storage_key
+from quorate.base.ports import Space
+from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
+from quorate.dynamo.versions.dotted_version_vectors import context_of, resolve_last_write_wins
+from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.dynamo.versions.record_types import Ending, KeyName
+from quorate.node.consensus.registers import joined, may_have_pending
+from quorate.node.pages.layout import may_be_paged, roots_in
+from quorate.node.pages.merge import synced
+from quorate.node.pages.missing import PagesMissing
+from quorate.node.pages.page_set import PAGES, PageSet
+from quorate.node.restore.merged_records import StoredRecord, merged_records
+from quorate.node.retries.deduplication import with_names_restored
+from quorate.node.retries.deduplication_store import ENDINGS, endings_in
+from quorate.node.transactions.intents import restored
 from quorate.server.backups.pages import BackupPages
 from quorate.server.backups.parts import Backup
+from quorate.storage.envelope import unpack
 
 log = logging.getLogger("quorate.backup")
 

@@ -1,4 +1,5 @@
-"""The node's side of `quorate backup`: it writes one part at a time, off the event loop (`core.backups.Backups`)."""
+"""The node's side of `quorate backup`: it writes one part at a time, off the event loop
+(`node.restore.backups.Backups`)."""
 
 from __future__ import annotations
 
@@ -15,11 +16,11 @@ import msgspec
 
 from quorate import __version__
 from quorate.adapters.runtime.system import LoopScheduler
-from quorate.core.activity import LastBackup
-from quorate.core.errors import QuorateError
-from quorate.core.ring.regions import region_of
-from quorate.core.store import Admin, Failure
+from quorate.base.errors import QuorateError
+from quorate.dynamo.ring.regions import region_of
 from quorate.node.node import Node
+from quorate.node.reports.activity import LastBackup
+from quorate.node.store import Admin, Failure
 from quorate.server.backups.parts import Part, StoredFile, is_id
 from quorate.server.backups.writer import BackupFailed, PartWriter, Progress, prune
 from quorate.server.directory.data_directory import Identity
@@ -55,7 +56,7 @@ class _Written:
 
 
 class BackupService:
-    """Implements `core.backups.Backups` for the store that `copy_store` copies.
+    """Implements `node.restore.backups.Backups` for the store that `copy_store` copies.
 
     `copy`: where the copy of the store is made, on the same file system as the store.
     """

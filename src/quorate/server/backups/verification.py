@@ -13,12 +13,12 @@ from typing import Final
 import msgspec
 
 from quorate.adapters.storage.snapshot import Snapshot
-from quorate.core.errors import DamagedRecord
-from quorate.core.keyspace import split_storage_key
-from quorate.core.limits import RESTORE_RECORD_BYTES_MAX
-from quorate.core.record import decode_record
-from quorate.core.registers import trace_in
-from quorate.core.transaction_traces import ANY
+from quorate.base.errors import DamagedRecord
+from quorate.base.keyspace import split_storage_key
+from quorate.base.limits import RESTORE_RECORD_BYTES_MAX
+from quorate.dynamo.versions.record import decode_record
+from quorate.node.consensus.registers import trace_in
+from quorate.node.transactions.traces import ANY
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BackupReader
 

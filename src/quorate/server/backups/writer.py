@@ -27,8 +27,8 @@ from xxhash import xxh3_128
 from quorate._platform import drop_from_page_cache, lower_thread_priority, sync_file
 from quorate.adapters.storage.atomic_files import sync_directory
 from quorate.adapters.storage.background_threads import NICENESS
-from quorate.core.errors import QuorateError, StartupError
-from quorate.core.limits import BACKUP_BYTES_PER_S_MAX, BACKUP_FREE_FRACTION_MIN
+from quorate.base.errors import QuorateError, StartupError
+from quorate.base.limits import BACKUP_BYTES_PER_S_MAX, BACKUP_FREE_FRACTION_MIN
 from quorate.server.backups.parts import (
     CLUSTER_NAME,
     PART_NAME,

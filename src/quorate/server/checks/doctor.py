@@ -14,10 +14,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from quorate.base.errors import StartupError
 from quorate.compat.startup.upgrading import check_newcomer, check_upgrade, needs_upgrade
-from quorate.core.errors import StartupError
-from quorate.core.ring.workers import worker_name
-from quorate.core.wire.address import join_address, split_address
+from quorate.net.address import join_address, split_address
+from quorate.node.membership.workers import worker_name
 from quorate.server.checks.host import Finding, check_disk, check_memory, check_open_files, check_software
 from quorate.server.checks.network import PEERS_MAX, ask_peers, check_clock, check_names, check_peers, resolve
 from quorate.server.cluster.identity import NAME_DEFAULT, addresses_of_new, given_cluster, identify, refuse_retired

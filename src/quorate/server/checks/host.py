@@ -15,8 +15,8 @@ from typing import Final, Literal, NamedTuple
 from quorate import __version__
 from quorate._compiled import BUILD, COMPILED
 from quorate._platform import allow_open_files, file_system_type, memory_bytes, sync_data
-from quorate.core.limits import MIB
-from quorate.node.options import NodeOptions
+from quorate.base.limits import MIB
+from quorate.base.options import NodeOptions
 from quorate.server.directory.json_files import reason
 from quorate.server.process import FILES_WANTED
 from quorate.server.settings.cache_memory import cache_bytes

@@ -18,8 +18,8 @@ from quorate._platform import clock_is_synchronised
 from quorate.adapters.runtime.system import SystemRng
 from quorate.adapters.transport.candidate import hello_of
 from quorate.adapters.transport.tls import PeerTls
-from quorate.core.errors import PeerError
-from quorate.core.wire.address import join_address, split_address
+from quorate.base.errors import PeerError
+from quorate.net.address import join_address, split_address
 from quorate.server.checks.host import Finding, State
 from quorate.server.directory.data_directory import new_id
 from quorate.server.settings.addresses import is_loopback

@@ -8,7 +8,7 @@ A file is `new` until a node has served with it. An empty node with a file that 
 not assume that the file lists all members.
 
 A decided ring is stored byte for byte (`decided`), because rings are identified by their digests and encoding one again
-could change it (`core.membership.ring_consensus`). All nodes encode a new cluster's first ring identically.
+could change it (`node.membership.paxos.protocol`). All nodes encode a new cluster's first ring identically.
 """
 
 from __future__ import annotations
@@ -22,20 +22,20 @@ from typing import Literal
 
 import msgspec
 
+from quorate.base.errors import CallerError, PeerError, StartupError
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.base.limits import GRACE_DEFAULT_MS, PARTITIONS_DEFAULT
 from quorate.compat.format_1.ring import converted_ring, founding_ring
 from quorate.compat.levels import FIRST_LEVEL
 from quorate.compat.rings import first_ring, migrated_ring
-from quorate.core.buckets import BucketSettings, BucketTable, Conflicts, copies_for
-from quorate.core.errors import CallerError, PeerError, StartupError
-from quorate.core.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
-from quorate.core.limits import GRACE_DEFAULT_MS, PARTITIONS_DEFAULT
-from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.ring.create import create_ring
-from quorate.core.ring.metadata import ClusterMetadata, of_value, to_value
-from quorate.core.ring.ring import Member, Ring
-from quorate.core.ring.secrets import ClusterSecret, newest
-from quorate.core.ring.succession import hosts_of
-from quorate.core.ring.transition import staged
+from quorate.dynamo.ring.buckets import BucketSettings, BucketTable, Conflicts, copies_for
+from quorate.dynamo.ring.create import create_ring
+from quorate.dynamo.ring.metadata import ClusterMetadata, of_value, to_value
+from quorate.dynamo.ring.ring import Member, Ring
+from quorate.dynamo.ring.transition import staged
+from quorate.node.membership.paxos.protocol import RingValue
+from quorate.node.membership.plans.succession import hosts_of
+from quorate.node.membership.secrets import ClusterSecret, newest
 from quorate.server.configuration import EngineName, decode_secret
 from quorate.server.directory.json_files import read_as, reason, write_document
 
@@ -73,7 +73,7 @@ class ClusterFile(msgspec.Struct, frozen=True):
     new: bool = False
     """No node has served by this file yet."""
     membership_key: str = ""
-    """See `core.ring.secrets`."""
+    """See `node.membership.secrets`."""
     feature_level: int = FIRST_LEVEL
     """That of `ring`. It is the file's format, so older programs refuse the file."""
     conflicts: Conflicts | msgspec.UnsetType = msgspec.UNSET

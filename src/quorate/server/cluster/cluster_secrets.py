@@ -11,11 +11,11 @@ import os
 import shlex
 from collections.abc import Callable, Sequence
 
-from quorate.core.errors import StartupError
-from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.ring.metadata import of_value
-from quorate.core.ring.secrets import ClusterSecret
-from quorate.core.wire.handshake import Credentials
+from quorate.base.errors import StartupError
+from quorate.dynamo.ring.metadata import of_value
+from quorate.net.handshake import Credentials
+from quorate.node.membership.paxos.protocol import RingValue
+from quorate.node.membership.secrets import ClusterSecret
 from quorate.server.configuration import decode_secret
 
 log = logging.getLogger("quorate.server")

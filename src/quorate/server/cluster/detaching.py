@@ -17,20 +17,20 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from quorate.base.errors import CallerError, PeerError, StartupError
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
+from quorate.base.ports import Space
 from quorate.compat.rings import migrated_ring
 from quorate.compat.startup.upgrading import upgrade_directory
-from quorate.core.errors import CallerError, PeerError, StartupError
-from quorate.core.feature_level import FEATURE_LEVEL_MIN
-from quorate.core.membership.ring_ledger import LedgerState, Memory
-from quorate.core.ports import Space
-from quorate.core.ring.metadata import of_another_cluster
+from quorate.dynamo.ring.metadata import of_another_cluster
+from quorate.node.membership.current_ring import LEDGER_KEY
+from quorate.node.membership.paxos.ledger import LedgerState, Memory
 from quorate.node.peers.known_incarnations import INCARNATIONS_KEY
-from quorate.node.ring.keeper import LEDGER_KEY
-from quorate.node.storage.documents import load, sealed
 from quorate.server.cluster.cluster_file import ClusterFile, read_cluster_file, write_cluster_file
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from quorate.server.directory.newer_data import refuse_newer
+from quorate.storage.documents import load, sealed
 
 _ID_DIGITS = 32
 

@@ -28,8 +28,8 @@ from __future__ import annotations
 from math import inf
 from typing import NamedTuple
 
-from quorate.core.messages import Candidacy
-from quorate.node.ring.candidates import malformed
+from quorate.node.membership.candidates import malformed
+from quorate.node.messages import Candidacy
 
 
 class _Present(NamedTuple):

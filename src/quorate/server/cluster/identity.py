@@ -25,10 +25,10 @@ from typing import NamedTuple
 
 import msgspec
 
-from quorate.core.errors import StartupError
-from quorate.core.plain_text import shell_word
-from quorate.core.ring.ring import Member
-from quorate.core.wire.address import PORT_MAX, join_address
+from quorate.base.errors import StartupError
+from quorate.base.plain_text import shell_word
+from quorate.dynamo.ring.ring import Member
+from quorate.net.address import PORT_MAX, join_address
 from quorate.server.cluster.cluster_file import (
     ClusterFile,
     OwnAddresses,

@@ -5,7 +5,7 @@ members of the ring in the reply. So every member can list the waiting nodes wit
 member in one of three ways:
 
 - An operator joins it. It then finds its id and number in the newest ring.
-- It has the name of a member that lost its disk, and receives that identity (`node.ring.candidates`).
+- It has the name of a member that lost its disk, and receives that identity (`node.membership.candidates`).
 - All nodes in `--peers` are new, and found a cluster (`founders`).
 
 Until then it writes only DIR/candidate.json, so it can stop waiting at any time. That file preserves the id over
@@ -31,18 +31,18 @@ from quorate.adapters.runtime.system import SystemRng
 from quorate.adapters.transport.candidate import answering, ask, cluster_at
 from quorate.adapters.transport.candidate_proof import public_key
 from quorate.adapters.transport.tls import PeerTls
-from quorate.core.buckets import Conflicts
-from quorate.core.errors import CallerError, PeerError, StartupError
-from quorate.core.limits import CANDIDACY_INTERVAL_MS, CANDIDACY_MEMBERS_MAX
-from quorate.core.membership.ring_consensus import RingValue, value_fault
-from quorate.core.messages import Candidacy, CandidacyReply
-from quorate.core.plain_text import shell_word
-from quorate.core.ring.lost import common_names
-from quorate.core.ring.metadata import of_value
-from quorate.core.ring.ring import Member
-from quorate.core.ring.secrets import KEY_BYTES, id_of_key
-from quorate.core.wire.handshake import HandshakeRefused, RefusalCode
-from quorate.node.ring.candidates import as_member
+from quorate.base.errors import CallerError, PeerError, StartupError
+from quorate.base.limits import CANDIDACY_INTERVAL_MS, CANDIDACY_MEMBERS_MAX
+from quorate.base.plain_text import shell_word
+from quorate.dynamo.ring.buckets import Conflicts
+from quorate.dynamo.ring.metadata import of_value
+from quorate.dynamo.ring.ring import Member
+from quorate.net.handshake import HandshakeRefused, RefusalCode
+from quorate.node.membership.candidates import as_member
+from quorate.node.membership.paxos.protocol import RingValue, value_fault
+from quorate.node.membership.plans.lost import common_names
+from quorate.node.membership.secrets import KEY_BYTES, id_of_key
+from quorate.node.messages import Candidacy, CandidacyReply
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, joined_cluster
 from quorate.server.cluster.founders import Founders
 from quorate.server.cluster.identity import Became, addresses_of_new, given_cluster

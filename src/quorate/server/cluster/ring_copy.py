@@ -13,9 +13,9 @@ import asyncio
 import logging
 from pathlib import Path
 
-from quorate.core.errors import StartupError
-from quorate.core.membership.ring_consensus import RingValue
-from quorate.core.ring.metadata import of_value
+from quorate.base.errors import StartupError
+from quorate.dynamo.ring.metadata import of_value
+from quorate.node.membership.paxos.protocol import RingValue
 from quorate.server.cluster.cluster_file import ClusterFile, keep_secret, write_cluster_file
 from quorate.server.directory.data_directory import DataDirectory
 

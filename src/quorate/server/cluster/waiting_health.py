@@ -19,7 +19,7 @@ from quorate.api.http.call import Call
 from quorate.api.http.health import readyz
 from quorate.api.http.routes import HEALTH, ROUTES
 from quorate.api.http.server import HttpServer
-from quorate.core.store import Store
+from quorate.node.store import Store
 from quorate.server.network.certificates import ClientTls
 from quorate.server.network.client_ports import open_port
 from quorate.server.network.listeners import bind

@@ -30,9 +30,9 @@ import msgspec
 
 from quorate._platform import sync_file
 from quorate.adapters.storage.atomic_files import sync_directory
+from quorate.base.errors import StartupError
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.compat.levels import FIRST_LEVEL
-from quorate.core.errors import StartupError
-from quorate.core.feature_level import FEATURE_LEVEL_MAX
 from quorate.server.directory.json_files import read_as, reason, write_document
 from quorate.server.directory.private_files import close_to_others
 

@@ -28,12 +28,12 @@ from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME
 from quorate.adapters.storage.salvage import DAMAGED_NAME, kept_gaps, prepare, refuse_cutting_log, salvage
 from quorate.adapters.storage.snapshot import Snapshot
-from quorate.core.buckets import DEFAULTS
-from quorate.core.errors import DamagedStore, StartupError, StorageError
-from quorate.core.ports import Space
+from quorate.base.errors import DamagedStore, StartupError, StorageError
+from quorate.base.ports import Space
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.view import BucketView
+from quorate.node.membership.current_ring import LEDGER_KEY
 from quorate.node.node import Node
-from quorate.node.ring.keeper import LEDGER_KEY
-from quorate.node.view import BucketView
 
 CHECK_INTERVAL_S: Final = 1.0
 REBUILDS_MAX: Final = 5

@@ -20,9 +20,9 @@ import msgspec
 from xxhash import xxh3_64_hexdigest
 
 from quorate.adapters.storage.atomic_files import replace_file
+from quorate.base.errors import NewerFormat, StartupError
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.compat.levels import FIRST_LEVEL
-from quorate.core.errors import NewerFormat, StartupError
-from quorate.core.feature_level import FEATURE_LEVEL_MAX
 
 DOCUMENT_BYTES_MAX = 16 * 1024 * 1024
 _CHECKSUM = "checksum"

@@ -6,7 +6,7 @@ import contextlib
 from pathlib import Path
 
 from quorate.adapters.storage.shutdown_marker import refuse_newer_marker
-from quorate.core.errors import NewerFormat, StartupError
+from quorate.base.errors import NewerFormat, StartupError
 from quorate.server.directory.json_files import read_document
 
 _DOCUMENTS = ("identity.json", "cluster.json", "candidate.json", "retired.json", "workers.json")

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import msgspec
 
-from quorate.core.errors import StartupError
+from quorate.base.errors import StartupError
 from quorate.server.directory.json_files import read_as, reason, write_document
 
 WORKERS_FILE = "workers.json"

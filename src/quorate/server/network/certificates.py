@@ -18,8 +18,8 @@ from cryptography import x509
 
 from quorate.api.http.server import HttpServer
 from quorate.api.resp.server import RespServer
-from quorate.core.errors import StartupError
-from quorate.core.wire.address import split_address
+from quorate.base.errors import StartupError
+from quorate.net.address import split_address
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.json_files import reason
 from quorate.server.network.watched_files import WatchedFiles

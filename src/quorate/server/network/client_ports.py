@@ -9,7 +9,7 @@ from typing import Final, Literal, Protocol
 
 from quorate.api.http.problems import Problem, raw_answer
 from quorate.api.resp import replies
-from quorate.core.limits import TLS_HANDSHAKES_MAX
+from quorate.base.limits import TLS_HANDSHAKES_MAX
 from quorate.server.network.certificates import ClientTls
 from quorate.server.network.tls_port import TlsPort
 

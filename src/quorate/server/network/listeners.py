@@ -6,7 +6,7 @@ import errno
 import socket
 
 from quorate._platform import command_that_shows_listener
-from quorate.core.errors import StartupError
+from quorate.base.errors import StartupError
 from quorate.server.settings.addresses import parse_address
 
 BACKLOG = 1024

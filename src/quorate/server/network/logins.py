@@ -12,7 +12,7 @@ from quorate._platform import lower_thread_priority
 from quorate.adapters.runtime.system import LoopScheduler
 from quorate.api.audit import Audit
 from quorate.api.logins import Logins
-from quorate.core.ports import Clock
+from quorate.base.ports import Clock
 from quorate.node.node import Node
 
 NICENESS: Final = 5

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from quorate.adapters.transport.tls import CertificateFiles, PeerTls, make_tls
-from quorate.core.errors import StartupError
+from quorate.base.errors import StartupError
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.network.watched_files import WatchedFiles
 

@@ -23,7 +23,7 @@ import ssl
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.core.limits import CLIENT_GOODBYE_TIMEOUT_MS, CLIENT_HANDSHAKE_TIMEOUT_MS, TLS_STRANGER_BYTES
+from quorate.base.limits import CLIENT_GOODBYE_TIMEOUT_MS, CLIENT_HANDSHAKE_TIMEOUT_MS, TLS_STRANGER_BYTES
 
 TLS_HANDSHAKE: Final = b"\x16"
 _ACCEPTED_IN_A_TURN: Final = 16

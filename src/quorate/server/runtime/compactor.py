@@ -1,4 +1,4 @@
-"""The thread that gives back disk space: automatically (`core.compaction`), and for `quorate compact`.
+"""The thread that gives back disk space: automatically (`node.reports.compaction`), and for `quorate compact`.
 
 The event loop and the thread share only attributes that one side assigns and the other reads, so neither takes a lock.
 """
@@ -11,15 +11,15 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from quorate.core.compaction import CompactionPolicy, Usage
-from quorate.core.errors import StorageError
-from quorate.core.limits import (
+from quorate.base.errors import StorageError
+from quorate.base.limits import (
     COMPACTION_CHECK_INTERVAL_MS,
     COMPACTION_REST_FACTOR,
     LOG_BYTES_BUSY_MAX,
     LOG_BYTES_IDLE_MAX,
     MIB,
 )
+from quorate.node.reports.compaction import CompactionPolicy, Usage
 
 if TYPE_CHECKING:
     from quorate.adapters.storage.rocksdb_space import RocksDbSpace
@@ -33,7 +33,7 @@ log = logging.getLogger("quorate.storage")
 
 
 class Compactor:
-    """Implements `core.compaction.Compactions`."""
+    """Implements `node.reports.compaction.Compactions`."""
 
     def __init__(self, space: RocksDbSpace) -> None:
         self._space = space

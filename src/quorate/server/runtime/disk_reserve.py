@@ -14,12 +14,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.core.compaction import Room
-from quorate.core.errors import StorageError
-from quorate.core.limits import MIB
-from quorate.core.ring.workers import split_worker_name
-from quorate.node.fence import Cause, Fence
+from quorate.base.errors import StorageError
+from quorate.base.limits import MIB
+from quorate.base.read_only import Cause, Fence
+from quorate.node.membership.workers import split_worker_name
 from quorate.node.node import Node
+from quorate.node.reports.compaction import Room
 
 CHECK_INTERVAL_S: Final = 0.1
 SLACK_BYTES: Final = 64 * MIB

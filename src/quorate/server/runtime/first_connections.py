@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from quorate.core.limits import RECONNECT_DELAY_MAX_MS
-from quorate.core.store import Store
+from quorate.base.limits import RECONNECT_DELAY_MAX_MS
+from quorate.node.store import Store
 
 WAIT_S: Final = (RECONNECT_DELAY_MAX_MS + 500) / 1000
 """One pause of a dialer, and the handshake."""

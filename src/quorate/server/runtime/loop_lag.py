@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from quorate.core.measures import LatencyHistogram
+from quorate.base.measures import LatencyHistogram
 
 INTERVAL_S = 0.1
 

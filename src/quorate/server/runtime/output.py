@@ -23,7 +23,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from quorate.core.plain_text import printable
+from quorate.base.plain_text import printable
 
 STDOUT, STDERR = 1, 2
 REQUEST_ID = "request_id"

@@ -9,12 +9,12 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from quorate._platform import resident_bytes
-from quorate.core.activity import EVENTS_MAX, POINTS_MAX, STEP_MS, Event, LastBackup, NodeHistory, Point
-from quorate.core.command_log import CommandLog
-from quorate.core.errors import StorageError
-from quorate.core.measures import quantile_ms
+from quorate.base.errors import StorageError
+from quorate.base.measures import quantile_ms
 from quorate.node.node import Node
-from quorate.node.reports.activity import ActivityReports
+from quorate.node.reports.activity import EVENTS_MAX, POINTS_MAX, STEP_MS, Event, LastBackup, NodeHistory, Point
+from quorate.node.reports.activity_survey import ActivityReports
+from quorate.node.reports.command_log import CommandLog
 
 EVENT_CHARACTERS_MAX: Final = 500
 _FAILURES: Final = ("unavailable", "overloaded", "unknown")

@@ -12,8 +12,8 @@ from typing import Any
 
 import msgspec
 
-from quorate.core.local_control import LocalAction, LocalNodes, LocalRefusal
-from quorate.core.ports import Cancellable, Scheduler
+from quorate.base.ports import Cancellable, Scheduler
+from quorate.node.reports.local_control import LocalAction, LocalNodes, LocalRefusal
 
 QUESTIONS_MAX = 16
 TIMEOUT_MS = 8_000.0
@@ -33,8 +33,8 @@ class SupervisorLine(msgspec.Struct, frozen=True):
 
 
 class Supervision:
-    """Implements `core.local_control.LocalControl` for the node `name`. `emit` is the event writer's; `cut_off` cuts
-    the node off from its peers (True), or ends that."""
+    """Implements `node.reports.local_control.LocalControl` for the node `name`. `emit` is the event writer's; `cut_off`
+    cuts the node off from its peers (True), or ends that."""
 
     def __init__(
         self, name: str, emit: Callable[..., None], scheduler: Scheduler, cut_off: Callable[[bool], None]

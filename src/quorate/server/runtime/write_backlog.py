@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from quorate.node.fence import Cause
+from quorate.base.read_only import Cause
 from quorate.node.node import Node
 
 CHECK_INTERVAL_S: Final = 0.1

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import ipaddress
 
-from quorate.core.errors import CallerError, StartupError
-from quorate.core.wire.address import split_address
+from quorate.base.errors import CallerError, StartupError
+from quorate.net.address import split_address
 
 LOOPBACK = "127.0.0.1"
 

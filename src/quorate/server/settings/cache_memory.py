@@ -1,6 +1,6 @@
 """How much memory a node's caches may fill: a share of what the machine has, or of what its control group may use.
 
-Two caches hold what is stored: records as the node uses them (`node.storage.record_cache`), which are the
+Two caches hold what is stored: records as the node uses them (`storage.record_cache`), which are the
 fastest and take the most bytes for a record, and blocks of the engine's tables, which hold many more small ones. What
 is in neither is read from the page cache of the operating system, five to ten microseconds later. Both caches grow only
 as far as there is something to hold.
@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from quorate.core.limits import MIB
+from quorate.base.limits import MIB
 
 CACHE_BYTES_MIN: Final = 24 * MIB
 CACHE_BYTES_DEFAULT_MIN: Final = 96 * MIB

@@ -18,8 +18,8 @@ import socket
 
 from msgspec.structs import replace
 
-from quorate.core.errors import StartupError
-from quorate.core.wire.address import join_address
+from quorate.base.errors import StartupError
+from quorate.net.address import join_address
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.settings.addresses import is_loopback, is_wildcard, parse_address
 

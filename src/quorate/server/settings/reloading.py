@@ -17,9 +17,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import asdict, replace
 
-from quorate.core.errors import CallerError, StartupError
-from quorate.core.ring.ring import Member
-from quorate.core.store import FIXED_REGION
+from quorate.base.errors import CallerError, StartupError
+from quorate.dynamo.ring.ring import Member
+from quorate.node.store import FIXED_REGION
 from quorate.server.configuration import NodeConfiguration, check_configuration
 
 APPLIED: Final = (

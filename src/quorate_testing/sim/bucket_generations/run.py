@@ -13,13 +13,13 @@ from functools import partial
 from itertools import product
 from typing import Any, Final
 
-from quorate.core.bucket_generations import Entry
-from quorate.core.buckets import BucketProperties, Conflicts
-from quorate.core.keyspace import bucket_generation_of, bucket_name, split_storage_key, stored_bucket
-from quorate.core.ports import Space
-from quorate.core.store import Admin, BucketGenerationStep, Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.base.keyspace import bucket_generation_of, bucket_name, split_storage_key, stored_bucket
+from quorate.base.options import NodeOptions
+from quorate.base.ports import Space
+from quorate.dynamo.ring.buckets import BucketProperties, Conflicts
+from quorate.node.buckets.bucket_epochs import Entry
 from quorate.node.node import Node
-from quorate.node.options import NodeOptions
+from quorate.node.store import Admin, BucketGenerationStep, Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate_testing.sim.bucket_generations.model import Model, Period, Read, Write
 from quorate_testing.sim.bucket_generations.single_keys import ANSWERED_WITHIN_MS, SingleKeys, put
 from quorate_testing.sim.cluster import Cluster

@@ -6,7 +6,7 @@ node's process notices either, stops, and starts again on a store without the bl
 
 from __future__ import annotations
 
-from quorate.core.ports import Space
+from quorate.base.ports import Space
 from quorate_testing.sim.cluster import Machine
 from quorate_testing.sim.disk import BadBlock
 from quorate_testing.sim.faults.kinds import BAD_BLOCK

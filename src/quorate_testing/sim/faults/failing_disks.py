@@ -14,7 +14,7 @@ fault. What cannot be read is a failure of the machine as a whole here, and not 
 
 from __future__ import annotations
 
-from quorate.core.errors import StorageError
+from quorate.base.errors import StorageError
 from quorate_testing.sim.cluster import Machine
 from quorate_testing.sim.disk import Operation
 from quorate_testing.sim.faults.kinds import DISK_ERROR, DISK_FULL, READ_ONLY

@@ -8,9 +8,9 @@ and its operator replaces the disk. That is a wipe, which is a kind of its own.
 
 from __future__ import annotations
 
-from quorate.core.hints import split_hint_key
-from quorate.core.ports import Space
-from quorate.node.storage.tree_documents import PREFIX as TREES
+from quorate.base.ports import Space
+from quorate.dynamo.hints.hint import split_hint_key
+from quorate.dynamo.repair.tree_documents import PREFIX as TREES
 from quorate_testing.sim.faults.kinds import BIT_FLIP
 from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene
 

@@ -2,7 +2,7 @@
 
 - *Set back*: a copy is taken of the disk of a running node, or of one that is restarted, and put back a while later. If
   the machine has stayed up it notices; if it starts anew, the other members have to. (What they cannot notice, in runs
-  as short as these, is a change of members: see `node.ring.forks`. So then it stays up.)
+  as short as these, is a change of members: see `node.membership.paxos.forks`. So then it stays up.)
 - *All set back*: snapshots of all nodes, taken one after the other, are restored together.
 - *Detached volume*: the directory is gone from under a running process. What this writes from then on is lost, or not
   (the directory was only moved), when its operator has brought the volume back and restarted it.
@@ -14,10 +14,10 @@ have passed since a snapshot, it is not restored: that is a matter of what was c
 
 from __future__ import annotations
 
-from quorate.core.causality.version_vectors import descends, join
-from quorate.core.errors import StorageError
-from quorate.core.ports import Space
-from quorate.core.record import VersionVector
+from quorate.base.errors import StorageError
+from quorate.base.ports import Space
+from quorate.dynamo.versions.record import VersionVector
+from quorate.dynamo.versions.version_vectors import descends, join
 from quorate_testing.sim.disk import GONE, Picture
 from quorate_testing.sim.faults.kinds import ALL_SET_BACK, DETACHED, MEMBERSHIP, SET_BACK
 from quorate_testing.sim.faults.scene import Injector, Occurrence, Scene

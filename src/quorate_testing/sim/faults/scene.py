@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from quorate.core.record import VersionVector
+from quorate.dynamo.versions.record import VersionVector
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.faults.kinds import DISK_ERROR
 from quorate_testing.sim.history import History

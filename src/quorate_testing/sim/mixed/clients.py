@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from quorate.core.limits import REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.mixed.redis_port import NOT_DONE, UNKNOWN, WRONG_BUCKET, RedisPorts, Words, as_in_model
 from quorate_testing.sim.mixed.traffic import KEY, TWIN, Request

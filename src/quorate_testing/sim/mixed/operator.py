@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorate.core.causality.actor import epoch_of
-from quorate.core.envelope import unpack
-from quorate.core.keyspace import split_storage_key
-from quorate.core.merged_backups import Source
-from quorate.core.pages.page_set import PageSet
-from quorate.core.ports import Space
-from quorate.core.record import decode_record
-from quorate.core.record_types import NO_BALLOT, Ballot
-from quorate.core.registers import decode_register
-from quorate.core.ring.transition import StagedRing, Transition
-from quorate.core.store import Admin, Failure, MembershipChange, Remedy
+from quorate.base.keyspace import split_storage_key
+from quorate.base.ports import Space
+from quorate.dynamo.ring.transition import StagedRing, Transition
+from quorate.dynamo.versions.actor import epoch_of
+from quorate.dynamo.versions.record import decode_record
+from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot
+from quorate.node.consensus.registers import decode_register
 from quorate.node.node import Node
+from quorate.node.pages.page_set import PageSet
+from quorate.node.restore.merged_backups import Source
+from quorate.node.store import Admin, Failure, MembershipChange, Remedy
+from quorate.storage.envelope import unpack
 from quorate_testing.sim.candidates import Candidates
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.pages import with_pages
@@ -95,7 +95,7 @@ class Operator:
         self.order(give)
 
     def back_up(self, bucket: str) -> Backup:
-        """Of a register's copies, only those of the highest ballot count, as in `core.merged_records`."""
+        """Of a register's copies, only those of the highest ballot count, as in `node.restore.merged_records`."""
         serialised = self._cluster.rings.newest.metadata.buckets.properties(bucket.encode()).serialised
         self._sources[bucket] = Source.OWN_REGISTERS if serialised else Source.WRITABLE
         copies = [

@@ -15,10 +15,10 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
-from quorate.core.buckets import BucketProperties
-from quorate.core.envelope import unpack
-from quorate.core.ring.regions import regions_of
-from quorate.node.options import NodeOptions
+from quorate.base.options import NodeOptions
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.ring.regions import regions_of
+from quorate.storage.envelope import unpack
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.processes import ProcessFaults

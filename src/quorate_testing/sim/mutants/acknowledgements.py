@@ -5,15 +5,15 @@ from __future__ import annotations
 import inspect
 from typing import Any
 
-from quorate.core.messages import Status
-from quorate.core.quorum.put_tally import FAIL, WAIT, JointPutTally
+from quorate.dynamo.quorum import coordinator
+from quorate.dynamo.quorum.put_operation import PutOperation
+from quorate.dynamo.quorum.put_tally import FAIL, WAIT, JointPutTally
+from quorate.dynamo.quorum.replica import Replica
+from quorate.dynamo.versions.records import RecordStore
+from quorate.net.requests import RequestTable
+from quorate.node.messages import Status
 from quorate.node.node import Node
-from quorate.node.peers.requests import RequestTable
-from quorate.node.serving import coordinator
-from quorate.node.serving.put_operation import PutOperation
-from quorate.node.serving.replica import Replica
-from quorate.node.storage.commit_queue import CommitQueue
-from quorate.node.storage.records import RecordStore
+from quorate.storage.commit_queue import CommitQueue
 from quorate_testing.sim.faults import ONE_DOWN
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant

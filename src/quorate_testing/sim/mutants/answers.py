@@ -6,16 +6,17 @@ import inspect
 from copy import copy
 from typing import Any
 
-from quorate.core.envelope import HEADER_BYTES, digest_of
-from quorate.core.errors import DamagedRecord
-from quorate.core.quorum.get_tally import GetTally
-from quorate.node.healing import filling, sweep
-from quorate.node.healing.filling import Filling
-from quorate.node.serving import get_operation, replica
-from quorate.node.serving.batch_replica import BatchReplica
-from quorate.node.serving.get_operation import GetOperation
-from quorate.node.storage import records
-from quorate.node.storage.records import RecordStore
+from quorate.base.errors import DamagedRecord
+from quorate.dynamo.quorum import get_operation, replica
+from quorate.dynamo.quorum.get_operation import GetOperation
+from quorate.dynamo.quorum.get_tally import GetTally
+from quorate.dynamo.repair import bootstrap
+from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.versions import records
+from quorate.dynamo.versions.records import RecordStore
+from quorate.node.batches.batch_replica import BatchReplica
+from quorate.node.tombstones import sweep
+from quorate.storage.envelope import HEADER_BYTES, digest_of
 from quorate_testing.sim.faults import BIT_FLIP
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -155,4 +156,4 @@ def a_new_disk_is_filled_from_whoever_is_there(patches: Patches) -> None:
         found = genuine(replicas, compared, lost, down, quorums)
         return [] if compared and all(member in down for member in found) else found
 
-    genuine = patches.replace(filling, "sources_awaited", awaited)
+    genuine = patches.replace(bootstrap, "sources_awaited", awaited)

@@ -6,18 +6,17 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.core.bucket_generations import BucketGenerations
-from quorate.core.causality.actor import make_actor, member_of
-from quorate.core.keyspace import bucket_name
-from quorate.core.late_writes import Span
-from quorate.core.store import GetRequest
-from quorate.node.healing import late_writes
-from quorate.node.healing.dropped_buckets import DroppedBuckets
-from quorate.node.ring import bucket_generation_changes
-from quorate.node.ring.vacant_buckets import VacantBuckets
-from quorate.node.serving.live_buckets import LiveBuckets
-from quorate.node.storage.lone_spans import LoneSpans
-from quorate.node.view import ClusterView
+from quorate.base.keyspace import bucket_name
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.actor import make_actor, member_of
+from quorate.node.buckets import epoch_changes, late_writes
+from quorate.node.buckets.bucket_epochs import BucketGenerations
+from quorate.node.buckets.dropped_buckets import DroppedBuckets
+from quorate.node.buckets.late_write_rules import Span
+from quorate.node.buckets.live_buckets import LiveBuckets
+from quorate.node.buckets.lone_spans import LoneSpans
+from quorate.node.buckets.vacant_buckets import VacantBuckets
+from quorate.node.store import GetRequest
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
@@ -57,7 +56,7 @@ def dropped_records_stay(patches: Patches) -> None:
 
 @mutant("A bucket is replaced while two members are cut off together.", ("model",), TWO_SEPARATED, WHY)
 def a_cut_off_quorum_is_ignored(patches: Patches) -> None:
-    patches.replace(bucket_generation_changes, "could_acknowledge", lambda away, groups: False)
+    patches.replace(epoch_changes, "could_acknowledge", lambda away, groups: False)
 
 
 @mutant("A member that was cut off discards what it wrote after a bucket was replaced.", ("model",), SEPARATED, WHY)

@@ -6,11 +6,12 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.core.messages import FLAG_LAST_WRITE_WINS
-from quorate.core.ring import advance, succession
-from quorate.node.healing.handoff import Handoff
-from quorate.node.ring import bucket_changes, decisions
-from quorate.node.view import BucketView, ClusterView
+from quorate.dynamo.hints.handoff import Handoff
+from quorate.dynamo.ring.view import BucketView, ClusterView
+from quorate.node.buckets import bucket_changes
+from quorate.node.membership.paxos import decisions
+from quorate.node.membership.plans import advance, succession
+from quorate.node.messages import FLAG_LAST_WRITE_WINS
 from quorate_testing.sim.faults import MEMBERSHIP, PROPERTIES
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant

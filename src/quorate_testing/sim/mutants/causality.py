@@ -6,20 +6,20 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from quorate.core import operations
-from quorate.core.causality import cell_events, dotted_version_vectors
-from quorate.core.causality.actor import make_actor
-from quorate.core.causality.dotted_version_vectors import is_derived, winner
-from quorate.core.causality.hybrid_logical_clock import LOGICAL_BITS
-from quorate.core.causality.version_vectors import join
-from quorate.core.messages import NO_PREVIOUS
-from quorate.core.quorum import second_round
-from quorate.core.record import Context, Record, Sibling, decode_record, encode_record
-from quorate.core.store import Failure, GetRequest, GetResult, LifetimeRequest, LifetimeResult, PutRequest, PutResult
-from quorate.node.serving.coordinator import Coordinator
-from quorate.node.storage import endings, new_versions, records
-from quorate.node.storage.epochs import Epochs
-from quorate.node.storage.new_versions import Coordinated, NewVersions
+from quorate.dynamo.quorum import second_round
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.versions import dotted_version_vectors, new_versions, records
+from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.dotted_version_vectors import is_derived, winner
+from quorate.dynamo.versions.epochs import Epochs
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.new_versions import Coordinated, NewVersions
+from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
+from quorate.dynamo.versions.version_vectors import join
+from quorate.node.crdt import events
+from quorate.node.messages import NO_PREVIOUS
+from quorate.node.retries import deduplication_store, operations
+from quorate.node.store import Failure, GetRequest, GetResult, LifetimeRequest, LifetimeResult, PutRequest, PutResult
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
@@ -110,7 +110,7 @@ def a_write_names_no_operation(patches: Patches) -> None:
 
     genuine_puts, genuine_read = dotted_version_vectors.unfinished_puts, dotted_version_vectors.with_puts_read
     patches.replace(dotted_version_vectors, "unfinished_puts", unfinished_puts)
-    patches.replace(cell_events, "unfinished_puts", unfinished_puts)
+    patches.replace(events, "unfinished_puts", unfinished_puts)
     patches.replace(new_versions, "with_puts_read", with_puts_read)
 
 
@@ -122,7 +122,7 @@ def a_write_names_no_operation(patches: Patches) -> None:
     unseen_because="the clients on the retry's side soon replace it too; a scenario covers it",
 )
 def nodes_store_no_endings(patches: Patches) -> None:
-    patches.replace(endings, "new_endings", lambda old, new: [])
+    patches.replace(deduplication_store, "new_endings", lambda old, new: [])
 
 
 @mutant("Changing a lifetime writes the value again.", ("Z",))

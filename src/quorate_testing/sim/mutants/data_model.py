@@ -7,26 +7,31 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from quorate.core import kept_lifetimes, register_values, sketches, store
-from quorate.core.causality import cell_events, dotted_version_vectors, origins
-from quorate.core.keyspace import storage_key
-from quorate.core.pages import mark_trees
-from quorate.core.quorum import second_round
-from quorate.core.record_types import Cell
-from quorate.core.ring import metadata, regions
-from quorate.core.ring.succession import with_buckets
-from quorate.core.store import Failure
+from quorate.base.keyspace import storage_key
 from quorate.data.session import Session
-from quorate.node.healing import restoring
-from quorate.node.ring import bucket_changes, conversion
-from quorate.node.serving import cell_operation, coordinator, doubts, lifetime_operation, repeats
-from quorate.node.serving.cell_operation import CellOperation
-from quorate.node.serving.listing import Listing
-from quorate.node.serving.moved_copies import MovedCopy
-from quorate.node.storage import new_versions
-from quorate.node.storage.arrivals import Arrivals
-from quorate.node.storage.pages import PageStore
-from quorate.node.storage.recent_operations import RecentOperations
+from quorate.dynamo.quorum import coordinator, second_round
+from quorate.dynamo.ring import metadata, regions
+from quorate.dynamo.versions import dotted_version_vectors, new_versions
+from quorate.dynamo.versions.record_types import Cell
+from quorate.node import store
+from quorate.node.buckets import bucket_changes, conversion
+from quorate.node.consensus import register_values
+from quorate.node.crdt import events, sketches
+from quorate.node.crdt import operation as cell_operation
+from quorate.node.crdt.arrivals import Arrivals
+from quorate.node.crdt.operation import CellOperation
+from quorate.node.expiry import kept_expiry, origins
+from quorate.node.expiry import operation as lifetime_operation
+from quorate.node.leases import in_doubt
+from quorate.node.listing.listing import Listing
+from quorate.node.membership.plans.succession import with_buckets
+from quorate.node.pages import mark_trees
+from quorate.node.pages.replica.store import PageStore
+from quorate.node.regions.moved_copies import MovedCopy
+from quorate.node.restore import restoring
+from quorate.node.retries import repeats
+from quorate.node.retries.recent_operations import RecentOperations
+from quorate.node.store import Failure
 from quorate_testing.sim.faults import KINDS
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import Plant, mutant
@@ -40,7 +45,7 @@ def _of_model(bug: str, *features: str, nodes: int = 0, faults: tuple[str, ...] 
 
 @_of_model("A reset of a counter does not record the increments that it saw.", "counter", "reset", "race", "regions")
 def a_reset_counts_increments_again(patches: Patches) -> None:
-    patches.replace(cell_events, "marks_for", lambda *cells, **options: [])
+    patches.replace(events, "marks_for", lambda *cells, **options: [])
 
 
 @_of_model("A sketch that grows keeps the elements that a delete has seen.", "hyperloglog", "reset", "race", "regions")
@@ -78,7 +83,7 @@ def logged_pages_are_not_stored(patches: Patches) -> None:
     *("set", "siblings", "expire", "race", "regions", "fault"),
 )
 def a_write_after_the_expiry_deletes_the_old_value(patches: Patches) -> None:
-    patches.replace(cell_events.CellEvent, "_keeps_from", lambda self: self.time)
+    patches.replace(events.CellEvent, "_keeps_from", lambda self: self.time)
 
 
 @mutant(
@@ -89,7 +94,7 @@ def a_write_after_the_expiry_deletes_the_old_value(patches: Patches) -> None:
     unseen_because="the model lets concurrent writes keep the lifetime that they saw; a scenario covers it",
 )
 def a_drain_hides_concurrent_increments(patches: Patches) -> None:
-    patches.replace(cell_events, "since_after_drain", lambda record, found, time: time)
+    patches.replace(events, "since_after_drain", lambda record, found, time: time)
 
 
 @_of_model("A condition does not see that its key has expired.", "string", "none", "bucket ttl", "context")
@@ -99,7 +104,7 @@ def expiry_is_not_decided(patches: Patches) -> None:
 
 @_of_model("APPEND takes the bucket's ttl for the key's own lifetime.", "string", "bucket ttl")
 def the_buckets_ttl_does_not_restart(patches: Patches) -> None:
-    for module in (store, kept_lifetimes):
+    for module in (store, kept_expiry):
         patches.replace(module, "own_expiry_ms", lambda kind, expiry_ms: expiry_ms or -1)
 
 
@@ -151,10 +156,10 @@ def two_coordinators_append_at_once(patches: Patches) -> None:
     SimOptions(workload="mixed", features=("counter", "siblings", "reset", "race", "fault", "regions")),
     "few seeds enable all the features that it needs",
     unseen_because="the workload rarely leaves a GETDEL in doubt while another takes the same value; "
-    "tests/unit/node/serving/test_doubts.py aims its faults at takes, and finds it",
+    "tests/unit/node/leases/test_in_doubt.py aims its faults at takes, and finds it",
 )
 def a_take_in_doubt_ignores_receipts(patches: Patches) -> None:
-    patches.replace(doubts, "rivals_of", lambda taker, receipts: [])
+    patches.replace(in_doubt, "rivals_of", lambda taker, receipts: [])
 
 
 @_of_model("A coordinator that has missed writes replies without reading first.", "counter", "lww", "reset", "fault")

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.core.limits import COLLECT_ENTRIES_MAX
-from quorate.core.record import TOMBSTONE, Record, decode_record, encode_record
-from quorate.node.healing import sweep, tombstone_collector
-from quorate.node.healing.missed_collections import MissedCollections
-from quorate.node.healing.tombstone_collector import TombstoneCollector
-from quorate.node.serving.get_operation import GetOperation
-from quorate.node.storage import records
+from quorate.base.limits import COLLECT_ENTRIES_MAX
+from quorate.dynamo.quorum.get_operation import GetOperation
+from quorate.dynamo.versions import records
+from quorate.dynamo.versions.record import TOMBSTONE, Record, decode_record, encode_record
+from quorate.node.tombstones import collector, sweep
+from quorate.node.tombstones.collector import TombstoneCollector
+from quorate.node.tombstones.missed_collections import MissedCollections
 from quorate_testing.sim.faults import DAYS
 from quorate_testing.sim.faults.kinds import SET_BACK
 from quorate_testing.sim.mutants.patches import Patches
@@ -58,7 +58,7 @@ def read_repair_drops_tombstones(patches: Patches) -> None:
     _WHY,
 )
 def collection_without_proof(patches: Patches) -> None:
-    patches.replace(tombstone_collector, "_confirmed", lambda answers, member: frozenset(range(COLLECT_ENTRIES_MAX)))
+    patches.replace(collector, "_confirmed", lambda answers, member: frozenset(range(COLLECT_ENTRIES_MAX)))
     stop_comparing(patches)  # So that what differs does so for long enough to be met.
 
 
@@ -77,7 +77,7 @@ def a_record_written_since_the_proof_is_removed_too(patches: Patches) -> None:
         return [(place, stored) for place, stored in zip(places, read, strict=True) if stored is not None]
 
     patches.replace(TombstoneCollector, "_unchanged", unchanged)
-    patches.replace(tombstone_collector, "collected", lambda record, horizon_ms: None)
+    patches.replace(collector, "collected", lambda record, horizon_ms: None)
 
 
 @mutant("A record with one dead sibling is removed as a whole.", ("G", "D"), _DAYS, _WHY)

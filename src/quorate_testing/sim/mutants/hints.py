@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.node.healing.handoff import Handoff
-from quorate.node.serving.put_operation import PutOperation
-from quorate.node.storage import hints
-from quorate.node.storage.hints import HintStore
+from quorate.dynamo.hints import store
+from quorate.dynamo.hints.handoff import Handoff
+from quorate.dynamo.hints.store import HintStore
+from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate_testing.sim.faults import DAYS, ONE_DOWN
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -66,7 +66,7 @@ def a_put_keeps_no_hint_for_whom_it_misses(patches: Patches) -> None:
 
 @mutant("A second write for the same hint is lost.", ("W", "hint", "D"))
 def a_second_write_for_a_home_is_not_merged_into_its_hint(patches: Patches) -> None:
-    patches.replace(hints, "_merged", lambda old, new, merge: old)
+    patches.replace(store, "_merged", lambda old, new, merge: old)
 
 
 @mutant(

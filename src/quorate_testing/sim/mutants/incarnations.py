@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from quorate.core.membership.incarnations import Verdict
-from quorate.core.membership.ring_chain import RingChain
+from quorate.dynamo.versions.epochs import Epochs
+from quorate.node.membership import current_ring
+from quorate.node.membership.paxos.chain import RingChain
 from quorate.node.peers import known_incarnations
-from quorate.node.ring import keeper
-from quorate.node.storage.epochs import Epochs
+from quorate.node.peers.incarnations import Verdict
 from quorate_testing.sim.disk import SimEngine
 from quorate_testing.sim.faults import ALL_SET_BACK, DETACHED, SET_BACK
 from quorate_testing.sim.mutants.patches import Patches
@@ -63,7 +63,7 @@ def the_members_memory_counts_for_nothing(patches: Patches) -> None:
     unseen_because="a disk must be restored between two decisions, while the other voter is away",
 )
 def a_voter_that_was_set_back_votes(patches: Patches) -> None:
-    patches.replace(keeper, "_suspected", lambda saved, witness: saved)
+    patches.replace(current_ring, "_suspected", lambda saved, witness: saved)
 
 
 @mutant(

@@ -6,17 +6,16 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.core.ports import Space
-from quorate.core.ring import advance
-from quorate.core.ring.transition import Stage
-from quorate.node.healing.exchange_responder import ExchangeResponder
-from quorate.node.healing.sweep import Sweep
-from quorate.node.healing.tombstone_collector import TombstoneCollector
+from quorate.base.ports import Space
+from quorate.dynamo.quorum.replica import Replica
+from quorate.dynamo.repair.exchange_responder import ExchangeResponder
+from quorate.dynamo.ring.transition import Stage
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.plans import advance, driver
+from quorate.node.membership.plans.bootstrap import PlanFilling
 from quorate.node.node import Node
-from quorate.node.ring import plan_driver
-from quorate.node.ring.keeper import RingKeeper
-from quorate.node.ring.plan_filling import PlanFilling
-from quorate.node.serving.replica import Replica
+from quorate.node.tombstones.collector import TombstoneCollector
+from quorate.node.tombstones.sweep import Sweep
 from quorate_testing.sim.faults import MEMBERSHIP
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -40,7 +39,7 @@ def stages_do_not_wait_for_newcomers(patches: Patches) -> None:
         every = {member.number: began for member in placements.ring.members}
         return genuine(placements, confirmed, every, quorums, down)
 
-    genuine = patches.replace(plan_driver, "may_advance", may_advance)
+    genuine = patches.replace(driver, "may_advance", may_advance)
 
 
 @mutant(

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.node.healing.handoff import Handoff
-from quorate.node.healing.tombstone_collector import TombstoneCollector
-from quorate.node.serving import far_copies
-from quorate.node.serving.far_copies import FarCopies
-from quorate.node.view import Placement
+from quorate.dynamo.hints.handoff import Handoff
+from quorate.dynamo.ring.view import Placement
+from quorate.node.regions import replication
+from quorate.node.regions.replication import FarCopies
+from quorate.node.tombstones.collector import TombstoneCollector
 from quorate_testing.sim.faults import DAYS, REGION_CUT, REGION_DOWN
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -39,7 +39,7 @@ def writes_of_other_regions_are_not_passed_on(patches: Patches) -> None:
         genuine(self, *arguments)
         self._awaited, self._needed = [], []
 
-    genuine = patches.replace(far_copies._PassedOn, "__init__", init)
+    genuine = patches.replace(replication._PassedOn, "__init__", init)
 
 
 @mutant("Hints for another region expire if it stays away.", ("hint", "D"), _CUT, _WHY)

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.options import SimOptions
 

@@ -6,10 +6,10 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.core.membership import ring_proposer
-from quorate.core.membership.ring_acceptor import Acceptor
-from quorate.core.membership.ring_consensus import NO_BALLOT, majority
-from quorate.node.ring.keeper import RingKeeper
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.paxos import proposer
+from quorate.node.membership.paxos.acceptor import Acceptor
+from quorate.node.membership.paxos.protocol import NO_BALLOT, majority
 from quorate_testing.sim.faults import MEMBERSHIP
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -54,7 +54,7 @@ def a_voter_forgets_at_a_restart(patches: Patches) -> None:
     _MODELLED,
 )
 def a_proposer_ignores_earlier_votes(patches: Patches) -> None:
-    patches.replace(ring_proposer, "chosen", lambda promises, own: own)
+    patches.replace(proposer, "chosen", lambda promises, own: own)
 
 
 @mutant("A member does not store its votes.", ("ring", "plan"), RIVALS, _WHY, _MODELLED)
@@ -85,7 +85,7 @@ def a_voter_breaks_its_promise(patches: Patches) -> None:
     _WHY,
 )
 def half_of_the_voters_decide(patches: Patches) -> None:
-    patches.replace(ring_proposer, "majority", lambda voters: max(1, majority(voters) - 1))
+    patches.replace(proposer, "majority", lambda voters: max(1, majority(voters) - 1))
 
 
 @mutant(

@@ -6,15 +6,14 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.core import intents
-from quorate.core.changes import ALWAYS
-from quorate.core.register_values import RegisterValue
-from quorate.core.store import GetRequest, PutRequest
-from quorate.core.transactions import ABORTED, CHECK, OPEN, PREPARE, CommitRequest, needs_sync
 from quorate.data.transactions.attempts import Attempts
-from quorate.node.registers import proposer
-from quorate.node.transactions import committer
+from quorate.node.consensus import proposer
+from quorate.node.consensus.register_values import RegisterValue
+from quorate.node.crdt.changes import ALWAYS
+from quorate.node.store import GetRequest, PutRequest
+from quorate.node.transactions import committer, intents
 from quorate.node.transactions.backup_pause import BackupPause
+from quorate.node.transactions.protocol import ABORTED, CHECK, OPEN, PREPARE, CommitRequest, needs_sync
 from quorate.node.transactions.recovery import Recovery
 from quorate_testing.sim.faults.kinds import BLACKOUT
 from quorate_testing.sim.mutants.patches import Patches

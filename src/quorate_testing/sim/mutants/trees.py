@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.node.healing.anti_entropy import AntiEntropy
-from quorate.node.healing.exchange import Exchange
-from quorate.node.storage.blocks import BlockMerge
-from quorate.node.storage.records import RecordStore
-from quorate.node.storage.tree_documents import load_trees
-from quorate.node.storage.trees import Trees
+from quorate.dynamo.repair.anti_entropy import AntiEntropy
+from quorate.dynamo.repair.blocks import BlockMerge
+from quorate.dynamo.repair.exchange import Exchange
+from quorate.dynamo.repair.tree_documents import load_trees
+from quorate.dynamo.repair.trees import Trees
+from quorate.dynamo.versions.records import RecordStore
 from quorate_testing.sim.faults import DAYS, MEMBERSHIP
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant

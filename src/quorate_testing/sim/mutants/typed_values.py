@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.core.causality import cell_writes, dotted_version_vectors, missed_writes
-from quorate.core.causality.cells import place_of
-from quorate.core.cells import amount_in
-from quorate.core.messages import FLAG_CHANGES_CELLS
-from quorate.core.record import Cell, Cells, Record
-from quorate.node.serving import replica
-from quorate.node.serving.forward import ForwardOperation
-from quorate.node.storage import records
+from quorate.dynamo.quorum import replica
+from quorate.dynamo.quorum.forward import ForwardOperation
+from quorate.dynamo.versions import dotted_version_vectors, records
+from quorate.dynamo.versions.record import Cell, Cells, Record
+from quorate.node.crdt import missed_writes, writes
+from quorate.node.crdt.elements import amount_in
+from quorate.node.crdt.merge import place_of
+from quorate.node.messages import FLAG_CHANGES_CELLS
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
@@ -45,7 +45,7 @@ def an_increment_replaces_the_sum_of_another_node(patches: Patches) -> None:
     def own_sum(self: Any, cells: list[Cell]) -> Cell | None:
         return next((cell for cell in cells if amount_in(cell.value) is not None), None)
 
-    patches.replace(cell_writes.CellWrite, "_own_sum", own_sum)
+    patches.replace(writes.CellWrite, "_own_sum", own_sum)
 
 
 @mutant("The second round of an increment keeps the reply of the first.", ("cells",), TYPED, FEW, READS_FIRST)

@@ -31,7 +31,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from quorate.core.store import Admin, Failure
+from quorate.node.store import Admin, Failure
 from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Outcome, Violation
 from quorate_testing.sim.registers.history import (
     CAS,

@@ -31,7 +31,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.core.record import Dot
+from quorate.dynamo.versions.record import Dot
 from quorate_testing.sim.graves import Graves
 from quorate_testing.sim.history import OK, UNKNOWN, History, ReadEntry, WriteEntry, covers
 from quorate_testing.sim.observer import Observer

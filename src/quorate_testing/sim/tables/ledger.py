@@ -14,7 +14,7 @@ import json
 from collections import Counter
 from typing import Any, Final
 
-from quorate.core.tables.table import bucket_of
+from quorate.data.tables.table import bucket_of
 from quorate_testing.sim.history import FAILED, OK, Outcome
 from quorate_testing.sim.random_streams import SeededRng
 from quorate_testing.sim.tables.copies import FeedCopy, StreamCopy, name_of

@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 from typing import Final
 
-from quorate.core.indexes.declarations import FEED, Index, IndexChange
-from quorate.core.store import KeysRequest, PutRequest
 from quorate.data import indexes
 from quorate.data.session import Session
+from quorate.node.indexes.declarations import FEED, Index, IndexChange
 from quorate.node.node import Node
+from quorate.node.store import KeysRequest, PutRequest
 from quorate_testing.sim.random_streams import SeededRng
 from quorate_testing.sim.tables.copies import FeedCopy
 from quorate_testing.sim.tables.ports import TablePorts

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.core.envelope import unpack
-from quorate.core.errors import DamagedRecord
-from quorate.core.keyspace import split_storage_key
-from quorate.core.ports import Space
-from quorate.core.record_types import Pending
-from quorate.core.registers import pending_in
+from quorate.base.errors import DamagedRecord
+from quorate.base.keyspace import split_storage_key
+from quorate.base.ports import Space
+from quorate.dynamo.versions.record_types import Pending
+from quorate.node.consensus.registers import pending_in
+from quorate.storage.envelope import unpack
 from quorate_testing.sim.cluster import Cluster
 
 BEFORE_COMMIT: Final = "before the commit"

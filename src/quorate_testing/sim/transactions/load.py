@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from quorate.core.keyspace import split_name
+from quorate.base.keyspace import split_name
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.mixed.redis_port import UNKNOWN, RedisPorts
 from quorate_testing.sim.random_streams import SeededRng, Streams

@@ -8,8 +8,8 @@ import zlib
 import pytest
 
 from quorate.api.dynamodb.compression import decompressed
-from quorate.core.tables.errors import TableError
-from quorate.core.tables.limits import REQUEST_BYTES_MAX
+from quorate.data.tables.errors import TableError
+from quorate.data.tables.limits import REQUEST_BYTES_MAX
 
 PACKED = gzip.compress(b"ab", mtime=0)
 

@@ -9,12 +9,12 @@ import socket
 import pytest
 
 from quorate.api.dynamodb import decoding, items, service
-from quorate.core import steps
-from quorate.core.admission.client_memory import ClientMemory
-from quorate.core.limits import MIB
-from quorate.core.tables import json_size, limits
-from quorate.core.tables import values as attribute_values
-from quorate.core.tables.errors import TableError
+from quorate.base import steps
+from quorate.base.admission.client_memory import ClientMemory
+from quorate.base.limits import MIB
+from quorate.data.tables import json_size, limits
+from quorate.data.tables import values as attribute_values
+from quorate.data.tables.errors import TableError
 from tests.unit.fake_store import FakeClock
 from tests.unit.http_session import run
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, item, value, values

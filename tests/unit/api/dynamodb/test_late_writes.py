@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 
 from quorate.api.dynamodb.service import Reply
-from quorate.core.tables import limits
-from quorate.data.tables import streams
+from quorate.data.tables import limits, streams
 from quorate.data.tables.receipts import Attempt
 from tests.unit.api.dynamodb.requests import BUCKET, call, stream
 from tests.unit.table_cluster import TABLE, Document, TableCluster, index, item, values

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from quorate.core.indexes.declarations import IndexChange
-from quorate.core.messages import Scan
+from quorate.node.indexes.declarations import IndexChange
+from quorate.node.messages import Scan
 from tests.unit.table_cluster import Refused, TableCluster, index, item, values
 
 SORT_KEYS = {

@@ -10,7 +10,7 @@ import pytest
 from quorate.api.dynamodb import retries, service
 from quorate.api.dynamodb.call import Call
 from quorate.api.dynamodb.retries import Retries
-from quorate.core import steps
+from quorate.base import steps
 from quorate.data.session import Operation, Session
 from quorate.data.tables import receipts
 from tests.unit.api.dynamodb.requests import add

@@ -11,7 +11,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from quorate.api.dynamodb.signature import signature_in, verify
-from quorate.core.tables.errors import TableError
+from quorate.data.tables.errors import TableError
 
 
 def check(

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from quorate.core.store import MembershipChange
+from quorate.node.store import MembershipChange
 from tests.unit.api.dynamodb.requests import add, stream
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, index, item, values
 

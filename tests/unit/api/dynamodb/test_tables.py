@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from quorate.core.store import PutRequest
-from quorate.core.users import Account, User
+from quorate.node.store import PutRequest
+from quorate.node.users.users import Account, User
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, definition, index, item, key_schema, values
 
 STREAM = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}

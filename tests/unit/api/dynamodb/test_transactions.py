@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core.keyspace import slot_of_name
-from quorate.core.limits import SLOTS
+from quorate.base.keyspace import slot_of_name
+from quorate.base.limits import SLOTS
 from tests.unit.api.dynamodb.requests import add
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, item
 

@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.core.buckets import BucketTable
-from quorate.core.documents import hints_document
-from quorate.core.store import Admin, Failure, MembershipChange, Remedy
+from quorate.dynamo.ring.buckets import BucketTable
+from quorate.node.reports.documents import hints_document
+from quorate.node.store import Admin, Failure, MembershipChange, Remedy
 from tests.unit.http_session import Session, run
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from quorate.api.dynamodb import service
 from quorate.api.http.direct import head_of
-from quorate.core import steps
+from quorate.base import steps
 from tests.unit.http_session import Session, run
 
 AUTHORIZATION = "AWS4-HMAC-SHA256 Credential=a/20260101/eu/dynamodb/aws4_request, SignedHeaders=host, Signature=0"

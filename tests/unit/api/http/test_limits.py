@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from quorate.core import limits
-from quorate.core.admission.client_memory import ClientMemory
+from quorate.base import limits
+from quorate.base.admission.client_memory import ClientMemory
 from tests.unit.fake_store import FakeClock
 from tests.unit.http_session import KEY, VALUE_BYTES_MAX, Session, run
 

@@ -12,7 +12,7 @@ from quorate.api.http import documents, problems
 from quorate.api.http.problems import PROBLEMS, Problem
 from quorate.api.http.routes import COMMON, COMMON_OF_CHANGES, ROUTES
 from quorate.api.http.routing import Router
-from quorate.core import documents as core_documents
+from quorate.node.reports import documents as core_documents
 from tests.unit.http_session import Session, run
 
 HTTP = Path(problems.__file__).parent

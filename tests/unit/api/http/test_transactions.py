@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from quorate.core.limits import HTTP_DOCUMENT_BYTES_MAX
+from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX
 from tests.unit.http_session import KEY, Session, run
 from tests.unit.user_examples import basic, user
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.core.store import Failure, PutRequest
-from quorate.core.transactions import COMMIT
+from quorate.node.store import Failure, PutRequest
+from quorate.node.transactions.protocol import COMMIT
 from tests.unit.transaction_cluster import TransactionCluster
 
 KEY = "b:jobs"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core.buckets import BucketProperties
+from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.isolated_sessions import SERIALISED, Clients
 
 

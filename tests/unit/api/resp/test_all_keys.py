@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core.limits import LIST_PAGE_KEYS_MAX
-from quorate.core.store import Failure, KeysRequest
+from quorate.base.limits import LIST_PAGE_KEYS_MAX
+from quorate.node.store import Failure, KeysRequest
 from tests.unit.resp_session import Session, command
 from tests.unit.user_examples import PASSWORD, user
 

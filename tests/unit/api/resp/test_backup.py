@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from quorate.core.limits import RESTORE_BATCH_RECORDS_MAX
-from quorate.core.merged_backups import Source
-from quorate.core.store import Admin, Failure
+from quorate.base.limits import RESTORE_BATCH_RECORDS_MAX
+from quorate.node.restore.merged_backups import Source
+from quorate.node.store import Admin, Failure
 from tests.unit.resp_session import Session
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from quorate.core.buckets import BucketProperties
+from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.isolated_sessions import Clients
 
 

@@ -6,9 +6,9 @@ import pytest
 
 from quorate.api.resp.command import NOT_IN_TRANSACTIONS
 from quorate.api.resp.commands import ALL_COMMANDS
-from quorate.core.buckets import BucketProperties
-from quorate.core.cells import LIST
 from quorate.data.typed_values import MEDIA_TYPES
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.node.crdt.elements import LIST
 from tests.unit.isolated_sessions import Clients
 
 WELL_FORMED = """

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.api.resp.commands.refused import REASONS
-from quorate.core.keyspace import slot_of_name
-from quorate.core.limits import SLOTS
-from quorate.core.ring.claim import claim_regions
-from quorate.core.ring.preference import PreferenceLists
-from quorate.core.ring.regions import in_region
+from quorate.base.keyspace import slot_of_name
+from quorate.base.limits import SLOTS
+from quorate.dynamo.ring.claim import claim_regions
+from quorate.dynamo.ring.preference import PreferenceLists
+from quorate.dynamo.ring.regions import in_region
 from tests.unit.resp_session import Session
 
 

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from quorate.api.resp.server import RespServer
-from quorate.core.buckets import BucketProperties
-from quorate.core.cells import COUNTER
-from quorate.core.changes import ADD, Change
-from quorate.core.store import Failure, PutRequest
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.node.crdt.changes import ADD, Change
+from quorate.node.crdt.elements import COUNTER
+from quorate.node.store import Failure, PutRequest
 from tests.unit.resp_session import FakeTransport, Session, command, parse_replies
 from tests.unit.small_cluster import SmallCluster
 

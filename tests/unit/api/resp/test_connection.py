@@ -5,9 +5,9 @@ from __future__ import annotations
 import hiredis
 
 from quorate.api.timeouts import Timeouts
-from quorate.core import limits
-from quorate.core.admission.client_memory import ClientMemory
-from quorate.core.store import Failure
+from quorate.base import limits
+from quorate.base.admission.client_memory import ClientMemory
+from quorate.node.store import Failure
 from tests.unit.fake_store import FakeClock
 from tests.unit.resp_session import Session, command
 

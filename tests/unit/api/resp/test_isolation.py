@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from quorate.core.buckets import BucketProperties
+from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.isolated_sessions import Clients
 
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from quorate.core import limits
-from quorate.core.store import Failure, GetRequest, PutRequest
+from quorate.base import limits
+from quorate.node.store import Failure, GetRequest, PutRequest
 from tests.unit.resp_session import Session, command
 
 KEYS = ("a", "default:a", "b", "b:c")

@@ -6,11 +6,11 @@ import json
 
 import pytest
 
-from quorate.core import limits
-from quorate.core.buckets import BucketTable
-from quorate.core.causality.context import decode_context
-from quorate.core.record import EMPTY_CONTEXT
-from quorate.core.store import GetRequest, KeysRequest, PutRequest
+from quorate.base import limits
+from quorate.dynamo.ring.buckets import BucketTable
+from quorate.dynamo.versions.context import decode_context
+from quorate.dynamo.versions.record import EMPTY_CONTEXT
+from quorate.node.store import GetRequest, KeysRequest, PutRequest
 from tests.unit.resp_session import Session
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core import limits
+from quorate.base import limits
 from tests.unit.resp_session import Session, command
 
 MEMBERS = 3_000

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from quorate.core.store import PutRequest
+from quorate.node.store import PutRequest
 from tests.unit.resp_session import Session, command
 
 LIMIT_MS = 100

@@ -10,13 +10,13 @@ import pytest
 from quorate.api.resp import blocked, subscriptions
 from quorate.api.resp.commands import collections
 from quorate.api.resp.commands.streams import groups as group_commands
-from quorate.core import limits
-from quorate.core.buckets import BucketProperties
+from quorate.base import limits
 from quorate.data.glob import compile_glob, matches
 from quorate.data.session import Session
 from quorate.data.slices import ITEMS_PER_TURN
 from quorate.data.types.streams import groups, stored
 from quorate.data.waiting import Line
+from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.isolated_sessions import Clients
 
 KEYS = [f"k{number}" for number in range(1_000)]

@@ -6,7 +6,7 @@ import pytest
 
 from quorate.api.resp.command import Command
 from quorate.api.resp.commands import ALL_COMMANDS
-from quorate.core.limits import KEY_BYTES_MAX
+from quorate.base.limits import KEY_BYTES_MAX
 from tests.unit.resp_session import Session, command, parse_replies
 
 ON_KEYS = [found for found in ALL_COMMANDS.values() if found.first_key and not found.count_at]

@@ -10,7 +10,7 @@ import pytest
 from quorate.api.resp.scripting import sandbox
 from quorate.api.resp.scripting.calls import ScriptCalls
 from quorate.api.resp.scripting.scripts import Scripts
-from quorate.core import limits
+from quorate.base import limits
 from quorate.data.transactions import lookahead
 from tests.unit.isolated_sessions import Client, Clients
 

@@ -11,7 +11,7 @@ import pytest
 
 from quorate.api.resp.scripting import sandbox
 from quorate.api.resp.scripting.scripts import Invocation
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from tests.unit.isolated_sessions import Clients
 from tests.unit.user_examples import PASSWORD, user
 

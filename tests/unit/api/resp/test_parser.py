@@ -8,7 +8,7 @@ import tracemalloc
 import pytest
 
 from quorate.api.resp.parser import ProtocolError, RequestParser
-from quorate.core import limits
+from quorate.base import limits
 from tests.unit.resp_session import command
 
 

@@ -10,8 +10,8 @@ import hiredis
 import pytest
 
 from quorate.api.resp.server import RespServer
-from quorate.core import limits
-from quorate.core.store import Failure
+from quorate.base import limits
+from quorate.node.store import Failure
 from tests.unit.resp_session import Session, command
 from tests.unit.small_cluster import SmallCluster
 

@@ -8,9 +8,9 @@ from unittest.mock import patch
 import pytest
 
 from quorate.api.resp.call import handler_of
-from quorate.core import limits
-from quorate.core.pages.selections import BEING_SELECTED
-from quorate.core.store import Failure, LifetimeRequest
+from quorate.base import limits
+from quorate.node.pages.selections import BEING_SELECTED
+from quorate.node.store import Failure, LifetimeRequest
 from tests.unit.resp_session import Session, command
 
 FAILURE = Failure("unavailable", "1 of 2 replicas answered", ["n2"])

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from quorate.core import limits
+from quorate.base import limits
 from tests.unit.api.resp.outages import KEY, Outage
 from tests.unit.transaction_cluster import Client, TransactionCluster
 

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from quorate.core.limits import PUT_BACK_MS_MAX
-from quorate.core.messages import FarWrite, ForwardGet, ForwardPut, ForwardReply, TurnEnd, WriteReply
-from quorate.core.ports import Space
-from quorate.core.store import MembershipChange, PutResult
-from quorate.node.options import NodeOptions
+from quorate.base.limits import PUT_BACK_MS_MAX
+from quorate.base.options import NodeOptions
+from quorate.base.ports import Space
+from quorate.node.messages import FarWrite, ForwardGet, ForwardPut, ForwardReply, TurnEnd, WriteReply
+from quorate.node.store import MembershipChange, PutResult
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import EU, US, Regions, TaggedCluster, hold_back, on_key, send
 from tests.unit.resp_session import Session

@@ -7,8 +7,8 @@ from typing import Any
 import hiredis
 import pytest
 
-from quorate.core import limits
-from quorate.core.users import User
+from quorate.base import limits
+from quorate.node.users.users import User
 from tests.unit.resp_session import Session, command
 from tests.unit.user_examples import PASSWORD, user
 

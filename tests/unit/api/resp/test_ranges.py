@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core.keyspace import slot_of_name
-from quorate.core.limits import KEY_BYTES_MAX
+from quorate.base.keyspace import slot_of_name
+from quorate.base.limits import KEY_BYTES_MAX
 from tests.unit.api.resp.user_sessions import session_of
 from tests.unit.resp_session import Session, command
 

@@ -11,9 +11,9 @@ import pytest
 
 from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.api.resp.rights import NEEDS
-from quorate.core.store import GetRequest, PutRequest
-from quorate.core.users import UserChange
 from quorate.data.rights import Need
+from quorate.node.store import GetRequest, PutRequest
+from quorate.node.users.users import UserChange
 from tests.unit.api.resp.user_sessions import OPERATORS, key_commands, session_of
 from tests.unit.resp_session import Session, command
 from tests.unit.user_examples import PASSWORD, SHOP, as_argument, hashed, user

@@ -11,8 +11,8 @@ import pytest
 
 from quorate.api.resp.scripting.sandbox import LuaSandbox
 from quorate.api.resp.scripting.scripts import Invocation
-from quorate.core import limits
-from quorate.core.buckets import BucketProperties
+from quorate.base import limits
+from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.isolated_sessions import Clients
 from tests.unit.user_examples import PASSWORD, user
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from quorate.core.buckets import BucketProperties
 from quorate.data.types.streams import entries, groups
+from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.isolated_sessions import Client, Clients
 from tests.unit.user_examples import PASSWORD, user
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.api.resp.server import RespServer
-from quorate.core.keyspace import split_name
+from quorate.base.keyspace import split_name
 from tests.unit.cluster_client import ClusterClient, server_of
 from tests.unit.small_cluster import SmallCluster
 

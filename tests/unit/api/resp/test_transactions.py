@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from quorate.core import limits
-from quorate.core.admission.client_memory import ClientMemory
-from quorate.core.store import Failure
-from quorate.core.users import User
+from quorate.base import limits
+from quorate.base.admission.client_memory import ClientMemory
+from quorate.node.store import Failure
+from quorate.node.users.users import User
 from tests.unit.isolated_sessions import as_text
 from tests.unit.resp_session import Session, command
 from tests.unit.user_examples import PASSWORD, user

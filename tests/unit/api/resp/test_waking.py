@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from quorate.core import limits
-from quorate.core.messages import KeyChanged
+from quorate.base import limits
+from quorate.node.messages import KeyChanged
 from tests.unit.isolated_sessions import Client, Clients
 
 SOON_MS = 40

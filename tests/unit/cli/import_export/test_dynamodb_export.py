@@ -9,9 +9,9 @@ from base64 import b64encode
 
 import pytest
 
+from quorate.base.errors import CallerError
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.saved_files import open_saved
-from quorate.core.errors import CallerError
 
 ITEMS = [b'{"Item":{"id":{"N":"%d"}}}' % number for number in range(3)]
 FOLDER = "prefix/AWSDynamoDB/0169-03"

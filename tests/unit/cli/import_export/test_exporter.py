@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from quorate.base.errors import CallerError
 from quorate.cli.common.retry import Patience
 from quorate.cli.import_export.export_format import Value, write_line
 from quorate.cli.import_export.exporter import Exporter, Stored
-from quorate.core.errors import CallerError
 
 
 @pytest.mark.parametrize(

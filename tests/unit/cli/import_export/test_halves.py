@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from quorate.base.errors import OutcomeUnknown
 from quorate.cli.common.retry import Patience
 from quorate.cli.connections.bulk_client import BucketSink
 from quorate.cli.connections.link import reply_error
@@ -17,7 +18,6 @@ from quorate.cli.import_export.export_format import read_value, write_line
 from quorate.cli.import_export.importer import Importer
 from quorate.cli.import_export.journal import Journal, Progress
 from quorate.cli.import_export.rows import open_rows
-from quorate.core.errors import OutcomeUnknown
 from tests.unit.resp_session import Session
 from tests.unit.transaction_cluster import TransactionCluster
 

@@ -13,6 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown, Unavailable
 from quorate.cli.common import retry
 from quorate.cli.common.retry import Patience
 from quorate.cli.import_export import importer
@@ -20,7 +21,6 @@ from quorate.cli.import_export.export_format import Value, write_line
 from quorate.cli.import_export.importer import Importer, operation_id
 from quorate.cli.import_export.journal import Journal, Progress, fingerprint
 from quorate.cli.import_export.rows import Rejected, open_rows
-from quorate.core.errors import CallerError, Forbidden, OutcomeUnknown, Unavailable
 from tests.sampling import examples
 
 

@@ -7,10 +7,10 @@ from typing import Any
 import hiredis
 import pytest
 
+from quorate.base.limits import COLLECTION_READ_BYTES_MAX, MIB
 from quorate.cli.import_export.redis.pages import FIRST_COUNT, Pace, pages
 from quorate.cli.import_export.redis.servers import Command, Server
-from quorate.core.limits import COLLECTION_READ_BYTES_MAX, MIB
-from quorate.core.pages.members import TOO_MUCH
+from quorate.node.pages.members import TOO_MUCH
 
 LARGE = bytes(4 * MIB)
 

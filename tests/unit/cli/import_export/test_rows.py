@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorate.base.errors import CallerError
 from quorate.cli.import_export.export_format import Value, write_line
 from quorate.cli.import_export.rows import Rejected, Row, Rows, open_rows
-from quorate.core.errors import CallerError
 from tests.sampling import examples
 
 

@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
+from quorate.base.errors import CallerError
 from quorate.cli.import_export import json_documents
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.rows import Row, open_rows
 from quorate.cli.import_export.saved_files import open_saved
-from quorate.core.errors import CallerError
 
 ROWS = [{"sku": "a1", "city": "Köln"}, {"sku": "b2", "city": "Oslo"}]
 CSV = "sku,city\na1,Köln\nb2,Oslo\n"

@@ -12,12 +12,12 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from quorate.base.errors import CallerError
 from quorate.cli.import_export import table_rows
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.export_format import JSON_TYPE, Value, write_line
 from quorate.cli.import_export.rows import Row
-from quorate.core.errors import CallerError
-from quorate.core.tables.table import DESCRIPTION_KEY, Attribute, Index, KeySchema, Stream, Table
+from quorate.data.tables.table import DESCRIPTION_KEY, Attribute, Index, KeySchema, Stream, Table
 
 SCHEMA = KeySchema((Attribute("id", "S"),), (Attribute("n", "N"),))
 BY_AGE = Index("by_age", KeySchema((Attribute("age", "N"),)), False, "ALL")

@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
+from quorate.base.errors import Overloaded, Unavailable
 from quorate.cli.common.retry import Patience
 from quorate.cli.connections.bulk_client import OldNode
 from quorate.cli.connections.link import reply_error
 from quorate.cli.import_export import whole_export
 from quorate.cli.import_export.export_format import read_line
-from quorate.core.errors import Overloaded, Unavailable
 from tests.unit.transaction_cluster import TransactionCluster
 
 pytestmark = pytest.mark.sources

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core.buckets import BucketProperties
-from quorate.core.changes import IF_ABSENT
-from quorate.core.store import PutRequest
-from quorate.node.options import NodeOptions
+from quorate.base.options import NodeOptions
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.node.crdt.changes import IF_ABSENT
+from quorate.node.store import PutRequest
 from tests.unit.small_cluster import SmallCluster
 
 HOUR_MS = 3_600_000

@@ -9,12 +9,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.core.cells import COUNTER, EXPIRY, HASH, SET, SORTED_SET, score_of
-from quorate.core.changes import ADD, ASSIGN, RAISE, Change
-from quorate.core.envelope import digest_of, pack
-from quorate.core.errors import PeerError
-from quorate.core.membership.ring_consensus import Accept, Announcement, Ballot, Prepare, RingValue
-from quorate.core.messages import (
+from quorate.base.errors import PeerError
+from quorate.base.ports import Space
+from quorate.dynamo.versions.record import Record, Sibling, encode_record
+from quorate.net.waits import run
+from quorate.node.crdt.changes import ADD, ASSIGN, RAISE, Change
+from quorate.node.crdt.elements import COUNTER, EXPIRY, HASH, SET, SORTED_SET, score_of
+from quorate.node.membership.paxos.protocol import Accept, Announcement, Ballot, Prepare, RingValue
+from quorate.node.messages import (
     Candidacy,
     CandidacyReply,
     ForwardPut,
@@ -32,10 +34,8 @@ from quorate.core.messages import (
     StoreState,
     Write,
 )
-from quorate.core.ports import Space
-from quorate.core.record import Record, Sibling, encode_record
-from quorate.core.store import KeysPage, KeysRequest, PutRequest, PutResult
-from quorate.node.peers.steps import run
+from quorate.node.store import KeysPage, KeysRequest, PutRequest, PutResult
+from quorate.storage.envelope import digest_of, pack
 from quorate_testing.fuzz.__main__ import PORTS, fuzz
 from tests.unit.exchange_cluster import exchange
 from tests.unit.small_cluster import SmallCluster

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core.messages import Introduction, IntroductionReply, Message, Read, Write
-from quorate.core.store import PutResult
+from quorate.node.messages import Introduction, IntroductionReply, Message, Read, Write
+from quorate.node.store import PutResult
 from tests.unit.small_cluster import SmallCluster
 
 

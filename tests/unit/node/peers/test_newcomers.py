@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from quorate.core.membership.ring_consensus import Announcement, Ballot, Prepare, RingValue
-from quorate.core.messages import ForwardGet, ForwardPut, ForwardReply
-from quorate.core.ring.metadata import following, of_value
-from quorate.core.ring.transition import Stage
-from quorate.core.store import GetRequest, GetResult, MembershipChange, PutRequest, PutResult
+from quorate.dynamo.ring.metadata import following, of_value
+from quorate.dynamo.ring.transition import Stage
+from quorate.node.membership.paxos.protocol import Announcement, Ballot, Prepare, RingValue
+from quorate.node.messages import ForwardGet, ForwardPut, ForwardReply
+from quorate.node.store import GetRequest, GetResult, MembershipChange, PutRequest, PutResult
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import member
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from quorate.core.messages import Message, ReadReply
-from quorate.core.store import PutResult
+from quorate.node.messages import Message, ReadReply
+from quorate.node.store import PutResult
 from tests.unit.small_cluster import SmallCluster
 
 ONE_WAY_MS = 100

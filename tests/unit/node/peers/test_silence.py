@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core.membership.failure_detector import FailureDetector
-from quorate.core.membership.silence import ASIDE_MS_MAX, SILENT_MS, TIMES_USUAL, Silence
-from quorate.core.messages import HintedRead, HintedWrite, Probe, Read, Write
-from quorate.core.store import GetRequest, GetResult, PutRequest, PutResult
-from quorate.node.peers.requests import AGED_TURNS, TICK_MS, RequestTable
-from quorate.node.peers.silence_check import LATE_MS, check_silence
+from quorate.dynamo.gossip.failure_detector import FailureDetector
+from quorate.dynamo.gossip.silence import ASIDE_MS_MAX, SILENT_MS, TIMES_USUAL, Silence
+from quorate.dynamo.gossip.silence_check import LATE_MS, check_silence
+from quorate.net.requests import AGED_TURNS, TICK_MS, RequestTable
+from quorate.node.messages import HintedRead, HintedWrite, Probe, Read, Write
+from quorate.node.store import GetRequest, GetResult, PutRequest, PutResult
 from tests.unit.small_cluster import Ports, SmallCluster, World
 
 NOTICED_MS = SILENT_MS + (AGED_TURNS + 1) * TICK_MS

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core.envelope import unpack
-from quorate.core.intents import restored
-from quorate.core.keyspace import split_storage_key
-from quorate.core.limits import BACKUP_PAUSE_LEASE_MS
-from quorate.core.merged_records import StoredRecord, merged_records
-from quorate.core.ports import Space
-from quorate.core.record import decode_record
-from quorate.core.store import got
-from quorate.core.transactions import APPLY, COMMIT
+from quorate.base.keyspace import split_storage_key
+from quorate.base.limits import BACKUP_PAUSE_LEASE_MS
+from quorate.base.ports import Space
+from quorate.dynamo.versions.record import decode_record
+from quorate.node.restore.merged_records import StoredRecord, merged_records
+from quorate.node.store import got
+from quorate.node.transactions.intents import restored
+from quorate.node.transactions.protocol import APPLY, COMMIT
+from quorate.storage.envelope import unpack
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 
 

@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 
-from quorate.core import intents
-from quorate.core.causality.dotted_version_vectors import context_of
-from quorate.core.messages import Read, RegisterAccept, RegisterAsk
-from quorate.core.record_types import Context, Step
-from quorate.core.register_values import RegisterValue
-from quorate.core.registers import decode_register, senders_of
-from quorate.core.store import PutRequest
-from quorate.core.transactions import ABORTED, CHECK
-from quorate.node.transactions.own_marks import FORGET_AFTER_MS
+from quorate.dynamo.versions.dotted_version_vectors import context_of
+from quorate.dynamo.versions.record_types import Context, Step
+from quorate.node.consensus.register_values import RegisterValue
+from quorate.node.consensus.registers import decode_register, senders_of
+from quorate.node.messages import Read, RegisterAccept, RegisterAsk
+from quorate.node.store import PutRequest
+from quorate.node.transactions import intents
+from quorate.node.transactions.commit_records import FORGET_AFTER_MS
+from quorate.node.transactions.protocol import ABORTED, CHECK
 from tests.unit.fake_store import FakeClock
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 

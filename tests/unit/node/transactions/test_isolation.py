@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from hiredis import ReplyError
 
-from quorate.core import limits
-from quorate.node.transactions.own_marks import FORGET_AFTER_MS
+from quorate.base import limits
+from quorate.node.transactions.commit_records import FORGET_AFTER_MS
 from tests.unit.transaction_cluster import TRANSFER, Client, TransactionCluster, rounds
 
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from quorate.core.register_values import RegisterValue
 from quorate.data.transactions.cell_list import CELLS_MIN
+from quorate.node.consensus.register_values import RegisterValue
 from tests.unit.transaction_cluster import TransactionCluster
 
 FAMILIES = {

@@ -8,10 +8,10 @@ import pytest
 from hiredis import ReplyError
 from msgspec.structs import replace
 
-from quorate.core import limits
-from quorate.core.changes import IF_UNCHANGED
-from quorate.core.store import Failure, PutRequest
-from quorate.core.transactions import APPLY, COMMIT, PREPARE, CommitRequest
+from quorate.base import limits
+from quorate.node.crdt.changes import IF_UNCHANGED
+from quorate.node.store import Failure, PutRequest
+from quorate.node.transactions.protocol import APPLY, COMMIT, PREPARE, CommitRequest
 from tests.unit.transaction_cluster import TransactionCluster, rounds
 
 KEYS = [f"b:{at:02}" for at in range(12)]

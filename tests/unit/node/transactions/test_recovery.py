@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from quorate.core.limits import COMMIT_MARK_KEPT_MS
-from quorate.core.store import Failure, PutRequest
-from quorate.core.transactions import APPLY, COMMIT, FORGET, PREPARE
+from quorate.base.limits import COMMIT_MARK_KEPT_MS
+from quorate.node.store import Failure, PutRequest
+from quorate.node.transactions.protocol import APPLY, COMMIT, FORGET, PREPARE
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 
 NOTHING, BOTH = [None, None], [b"-3", b"3"]

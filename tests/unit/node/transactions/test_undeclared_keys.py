@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.core import limits
-from quorate.core.messages import Read
+from quorate.base import limits
+from quorate.node.messages import Read
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 
 _SUM = """

@@ -8,9 +8,9 @@ from quorate.api.arguments import integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_keys
 from quorate.api.resp.command import ADMIN, READ, Command
-from quorate.core.command_log import ENTRIES_MAX, CommandLog
-from quorate.core.errors import CallerError
-from quorate.core.key_summary import summary_of
+from quorate.base.errors import CallerError
+from quorate.node.reports.command_log import ENTRIES_MAX, CommandLog
+from quorate.node.reports.key_summary import summary_of
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

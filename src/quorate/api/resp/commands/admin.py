@@ -15,12 +15,12 @@ from quorate.api.resp import first_release, replies
 from quorate.api.resp.call import Call
 from quorate.api.resp.command import ADMIN, ANY_NUMBER, CONNECTION, READ, Command, direct
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
-from quorate.core.buckets import DEFAULTS
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import check_bucket_name
-from quorate.core.limits import LIST_PAGE_KEYS_MAX
-from quorate.core.store import KeysPage, KeysRequest
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import check_bucket_name
+from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data.tables import protection
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.node.store import KeysPage, KeysRequest
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -69,9 +69,9 @@ def kv_ring(connection: RespConnection, arguments: list[bytes]) -> None:
     """`KV.RING [version]`: the ring with all that is in it and the defaults' n, or null if the client's version of it
     is not older.
 
-    Our clients go by `core.ring.metadata.read_ring` of it. How many replicas the keys of most buckets have was decided
-    with the ring, and does not follow from its members once these have changed. With several regions, the defaults also
-    say which of them keep most buckets.
+    Our clients go by `dynamo.ring.metadata.read_ring` of it. How many replicas the keys of most buckets have was
+    decided with the ring, and does not follow from its members once these have changed. With several regions, the
+    defaults also say which of them keep most buckets.
     """
     known = integer(arguments[1], "the version", 0, _RING_VERSION_MAX) if len(arguments) == 2 else -1
     if len(arguments) == 1:

@@ -21,15 +21,15 @@ from quorate.api.resp.call import Call, handler_of
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.options import SCAN_OPTIONS, parse_options
 from quorate.api.resp.scan_cursors import CURSOR_MAX
-from quorate.core import steps
-from quorate.core.errors import CallerError
-from quorate.core.key_counts import CountRequest
-from quorate.core.keyspace import slot_of_name
-from quorate.core.limits import SLOTS
-from quorate.core.store import Admin, Failure
+from quorate.base import steps
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import slot_of_name
+from quorate.base.limits import SLOTS
 from quorate.data import listing
 from quorate.data.failures import Failed
 from quorate.data.key_patterns import KeyPattern
+from quorate.node.reports.key_counts import CountRequest
+from quorate.node.store import Admin, Failure
 
 LISTED_KEYS_MAX: Final = 10_000
 """DBSIZE lists this many keys with a quorum. If there are more, it has the replicas count them."""

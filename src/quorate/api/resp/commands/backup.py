@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Final
 from quorate.api.arguments import integer
 from quorate.api.resp.command import ADMIN, Command
 from quorate.api.resp.commands import loads
-from quorate.core.backups import KEEP_MAX, PAUSE_STAGES, Backups
-from quorate.core.causality.actor import EPOCH_MASK
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import check_bucket_name, split_name, stored_bucket
-from quorate.core.limits import RESTORE_BATCH_RECORDS_MAX
-from quorate.core.merged_backups import Source
-from quorate.core.ranges import COUNT_MAX
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import check_bucket_name, split_name, stored_bucket
+from quorate.base.limits import RESTORE_BATCH_RECORDS_MAX
+from quorate.base.ranges import COUNT_MAX
+from quorate.dynamo.versions.actor import EPOCH_MASK
+from quorate.node.restore.backups import KEEP_MAX, PAUSE_STAGES, Backups
+from quorate.node.restore.merged_backups import Source
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

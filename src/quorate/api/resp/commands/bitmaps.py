@@ -12,7 +12,7 @@ from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.options import integer_amount
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from quorate.data import slices
 from quorate.data.types import bitmaps
 from quorate.data.types.bitmaps import Field, Span

@@ -10,12 +10,12 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call
 from quorate.api.resp.command import ADMIN, Command
 from quorate.api.resp.options import parse_options
-from quorate.core.bucket_sizes import BUCKETS_PER_PAGE_MAX, SizesPage, SizesRequest
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import check_bucket_name
-from quorate.core.ranges import COUNT_MAX
-from quorate.core.store import BucketGenerationStep
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import check_bucket_name
+from quorate.base.ranges import COUNT_MAX
 from quorate.data.tables import protection
+from quorate.node.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, SizesPage, SizesRequest
+from quorate.node.store import BucketGenerationStep
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

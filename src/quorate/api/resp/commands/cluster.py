@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any
 from quorate.api.resp import replies
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
 from quorate.api.resp.topology import View, node_id
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import slot_of_name
-from quorate.core.limits import SLOTS
-from quorate.core.ring.ring import Member
-from quorate.core.ring.transition import Departed, StagedRing
-from quorate.core.wire.address import split_address
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import slot_of_name
+from quorate.base.limits import SLOTS
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.transition import Departed, StagedRing
+from quorate.net.address import split_address
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

@@ -1,4 +1,5 @@
-"""Commands that several types of collection share, such as HLEN, SCARD and ZCARD. `kind` is from `core.cells`."""
+"""Commands that several types of collection share, such as HLEN, SCARD and ZCARD. `kind` is from
+`node.crdt.elements`."""
 
 from __future__ import annotations
 
@@ -10,12 +11,12 @@ from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, DataCommand
 from quorate.api.resp.options import INTEGER_MAX, SCAN_OPTIONS, counted_keys, parse_options
 from quorate.api.resp.scan_cursors import CURSOR_MAX
-from quorate.core.cells import values
-from quorate.core.errors import CallerError
-from quorate.core.limits import CELLS_MAX
+from quorate.base.errors import CallerError
+from quorate.base.limits import CELLS_MAX
 from quorate.data.glob import Glob, compile_glob, matches
 from quorate.data.slices import ITEMS_PER_TURN
 from quorate.data.types import algebra, cells
+from quorate.node.crdt.elements import values
 
 _PAGE_MIN: Final = 128
 """As in Redis, a scan returns a small collection whole, whatever COUNT says."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from quorate.api.resp.command import ADMIN, Command
-from quorate.core.errors import CallerError
-from quorate.core.store import Admin
+from quorate.base.errors import CallerError
+from quorate.node.store import Admin
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

@@ -7,7 +7,7 @@ from quorate.api.resp.call import Call, DataCommand, on_key
 from quorate.api.resp.command import WRITE, Command
 from quorate.api.resp.commands import plain
 from quorate.api.resp.options import INTEGER_MAX, float_amount, integer_amount
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from quorate.data.types import counters
 
 

@@ -16,11 +16,11 @@ from quorate.api.resp.command import ADMIN, ANY_NUMBER, READ, Command
 from quorate.api.resp.commands.indexes import reply_with_indexes
 from quorate.api.resp.commands.kv import got
 from quorate.api.resp.options import NO_LIMIT, parse_options, time_limit
-from quorate.core.errors import CallerError
-from quorate.core.indexes.declarations import feed_change
-from quorate.core.limits import LIST_PAGE_KEYS_MAX
+from quorate.base.errors import CallerError
+from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data import feeds
 from quorate.data.session import Options, Session
+from quorate.node.indexes.declarations import feed_change
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

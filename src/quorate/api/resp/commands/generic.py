@@ -9,8 +9,8 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.options import database_number, flag, parse_options
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import split_name
 from quorate.data.types import generic
 
 _GROUP: Final = "generic"

@@ -11,9 +11,9 @@ from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands import plain
 from quorate.api.resp.commands.collections import containing, counting, sampling, scanning
 from quorate.api.resp.options import float_amount, integer_amount
-from quorate.core.cells import HASH
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from quorate.data.types import hashes
+from quorate.node.crdt.elements import HASH
 
 _GROUP: Final = "hash"
 

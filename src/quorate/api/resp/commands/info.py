@@ -11,9 +11,9 @@ from quorate._platform import peak_memory_bytes, resident_bytes
 from quorate.api.resp import replies
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
 from quorate.api.resp.commands.connection import REDIS_VERSION
-from quorate.core.bucket_sizes import BucketSize
-from quorate.core.databases import BUCKETS
-from quorate.core.users import Account
+from quorate.base.databases import BUCKETS
+from quorate.node.reports.bucket_sizes import BucketSize
+from quorate.node.users.users import Account
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

@@ -11,9 +11,9 @@ from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
 from quorate.api.resp.commands.activity import change_settings, log_settings
 from quorate.api.resp.commands.connection import REDIS_VERSION
 from quorate.api.resp.commands.refused import REASONS
-from quorate.core.databases import DATABASES
-from quorate.core.errors import CallerError
-from quorate.core.limits import COMMAND_BYTES_MAX
+from quorate.base.databases import DATABASES
+from quorate.base.errors import CallerError
+from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.data.glob import compile_glob, matches
 
 if TYPE_CHECKING:

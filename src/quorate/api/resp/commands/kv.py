@@ -33,21 +33,21 @@ from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, direct
 from quorate.api.resp.options import NO_LIMIT, TimeLimit, flag, parse_options, time_limit
 from quorate.api.resp.pending_replies import PendingReply
 from quorate.api.resp.replies import bulk_header
-from quorate.core.buckets import TTL_S_MAX
-from quorate.core.causality.context import context_token, decode_context
-from quorate.core.changes import ALWAYS, IF_ABSENT, IF_PRESENT, IF_UNCHANGED
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import stored_bucket
-from quorate.core.limits import REPLICAS_MAX
-from quorate.core.operations import AGE_ASSUMED
-from quorate.core.ranges import COUNT_MAX
-from quorate.core.record import Context, Sibling
-from quorate.core.store import AGE_MAX_MS, AGE_UNKNOWN, Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import stored_bucket
+from quorate.base.limits import REPLICAS_MAX
+from quorate.base.ranges import COUNT_MAX
 from quorate.data import paged_reads, typed_puts
 from quorate.data.keys import condition_of_context
 from quorate.data.lifetimes import expiring_at, follows_bucket
 from quorate.data.session import Session
 from quorate.data.typed_values import is_typed, siblings_of
+from quorate.dynamo.ring.buckets import TTL_S_MAX
+from quorate.dynamo.versions.context import context_token, decode_context
+from quorate.dynamo.versions.record import Context, Sibling
+from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_PRESENT, IF_UNCHANGED
+from quorate.node.retries.operations import AGE_ASSUMED
+from quorate.node.store import AGE_MAX_MS, AGE_UNKNOWN, Failure, GetRequest, GetResult, PutRequest, PutResult
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from quorate.api.resp.command import ADMIN, Command
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

@@ -9,9 +9,9 @@ from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.options import INTEGER_MAX, parse_options
-from quorate.core.cells import LIST
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from quorate.data.types import lists, queues
+from quorate.node.crdt.elements import LIST
 
 _GROUP: Final = "list"
 _POSITION_OPTIONS: Final[dict[bytes, Convert]] = {

@@ -10,10 +10,13 @@ from xxhash import xxh3_64_intdigest
 from quorate.api.arguments import content_type, integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call
-from quorate.core.causality.actor import EPOCH_MASK
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import check_bucket_name, check_key, stored_bucket
-from quorate.core.loaded_rows import (
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import check_bucket_name, check_key, stored_bucket
+from quorate.base.ranges import COUNT_MAX
+from quorate.data.fan_out import for_each
+from quorate.data.typed_values import is_typed
+from quorate.dynamo.versions.actor import EPOCH_MASK
+from quorate.node.restore.loaded_rows import (
     CHECKED_ROWS,
     LOADED_ROWS,
     REQUESTS_MAX,
@@ -21,10 +24,7 @@ from quorate.core.loaded_rows import (
     RowEncoder,
     decode_rows,
 )
-from quorate.core.ranges import COUNT_MAX
-from quorate.core.store import Admin, Failure
-from quorate.data.fan_out import for_each
-from quorate.data.typed_values import is_typed
+from quorate.node.store import Admin, Failure
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

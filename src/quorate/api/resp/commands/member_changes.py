@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from quorate.api.resp.command import ADMIN, Command
-from quorate.core.errors import CallerError
-from quorate.core.limits import KIB, MEMBERS_MAX
-from quorate.core.store import NO_REMEDY, MembershipChange, Remedy
+from quorate.base.errors import CallerError
+from quorate.base.limits import KIB, MEMBERS_MAX
+from quorate.node.store import NO_REMEDY, MembershipChange, Remedy
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
@@ -54,7 +54,7 @@ def kv_abort(connection: RespConnection, arguments: list[bytes]) -> None:
 def kv_force(connection: RespConnection, arguments: list[bytes]) -> None:
     """`KV.FORCE ["n1", "n2"] [RUNNING | PREVIEW] [REMEDY json]`: continue without members that are lost for good.
 
-    RUNNING: even if they answer. PREVIEW: change nothing, and report what would be lost. REMEDY: a `core.store.Remedy`.
+    RUNNING: even if they answer. PREVIEW: change nothing, and report what would be lost. REMEDY: a `node.store.Remedy`.
     """
     lost: list[str] = _decoded(_decode_names, arguments[1], LOST_BYTES_MAX, 'the lost members, such as ["n1", "n2"],')
     if not lost:

@@ -10,16 +10,16 @@ from quorate.api.resp.call import Call, on_key
 from quorate.api.resp.command import READ, WRITE
 from quorate.api.resp.commands.kv import PXAT, with_exact_expiry
 from quorate.api.resp.options import flag, parse_options
-from quorate.core.buckets import TTL_S_MAX
-from quorate.core.causality.context import decode_context
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import stored_bucket
-from quorate.core.ranges import COUNT_MAX
-from quorate.core.record import Context
-from quorate.core.store import PutRequest
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import stored_bucket
+from quorate.base.ranges import COUNT_MAX
 from quorate.data import typed_parts
 from quorate.data.lifetimes import follows_bucket
 from quorate.data.rights import Need, require
+from quorate.dynamo.ring.buckets import TTL_S_MAX
+from quorate.dynamo.versions.context import decode_context
+from quorate.dynamo.versions.record import Context
+from quorate.node.store import PutRequest
 
 
 async def get_part(call: Call, arguments: list[bytes]) -> bytes:

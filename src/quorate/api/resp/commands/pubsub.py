@@ -16,7 +16,7 @@ from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, Command, H
 from quorate.api.resp.commands.connection import ENDING, HTTP
 from quorate.api.resp.notifications import begin_notifications
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, Subscriber, check_channel, publish, readable
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from quorate.data.glob import compile_glob, matches
 
 if TYPE_CHECKING:

@@ -17,10 +17,10 @@ from quorate.api.resp import replies
 from quorate.api.resp.command import ANY_NUMBER, READ, Command
 from quorate.api.resp.commands.kv import got, session_for
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
-from quorate.core.keyspace import canonical_name, check_tag
-from quorate.core.limits import LIST_PAGE_KEYS_MAX
-from quorate.core.store import KeysPage, KeysRequest
+from quorate.base.keyspace import canonical_name, check_tag
+from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data import paged_reads
+from quorate.node.store import KeysPage, KeysRequest
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

@@ -8,9 +8,9 @@ from typing import Final
 
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call
-from quorate.core.errors import CallerError
-from quorate.core.numbers import number_of
-from quorate.core.sorted_sets import Entry, Place
+from quorate.base.errors import CallerError
+from quorate.base.numbers import number_of
+from quorate.node.crdt.sorted_sets import Entry, Place
 
 _INFINITIES: Final = {
     sign + name: value for name in (b"inf", b"infinity") for sign, value in ((b"", inf), (b"+", inf), (b"-", -inf))

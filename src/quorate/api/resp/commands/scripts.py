@@ -14,7 +14,7 @@ from quorate.api.resp.options import integer_amount
 from quorate.api.resp.pops import until_known
 from quorate.api.resp.scripting.calls import ScriptCalls
 from quorate.api.resp.scripting.scripts import CHANNEL, Invocation, ScriptIsLong, flags_of
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from quorate.data.keys import require_no_conflicts
 from quorate.data.transactions.lookahead import Lookahead
 from quorate.data.transactions.runner import INTERLEAVED

@@ -8,9 +8,9 @@ from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands.collections import containing, count_of, counting, counting_common, sampling, scanning
-from quorate.core.cells import SET
 from quorate.data.types import cells, sets
 from quorate.data.types.algebra import Operator
+from quorate.node.crdt.elements import SET
 
 _GROUP: Final = "set"
 

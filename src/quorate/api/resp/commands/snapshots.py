@@ -22,16 +22,16 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of
 from quorate.api.resp.command import READ, Command
 from quorate.api.resp.commands.parts import asks_for_lifetimes, encoded_part
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import check_bucket_name, check_key
-from quorate.core.limits import KEY_BYTES_MAX, LIST_PAGE_KEYS_MAX
-from quorate.core.ranges import COUNT_MAX
-from quorate.core.record import Sibling
-from quorate.core.snapshots import Place, Snapshot
-from quorate.core.store import Failure, KeysRequest
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import check_bucket_name, check_key
+from quorate.base.limits import KEY_BYTES_MAX, LIST_PAGE_KEYS_MAX
+from quorate.base.ranges import COUNT_MAX
 from quorate.data import snapshots
 from quorate.data.lifetimes import follows_bucket
 from quorate.data.session import Failed
+from quorate.dynamo.versions.record import Sibling
+from quorate.node.store import Failure, KeysRequest
+from quorate.node.transactions.snapshots import Place, Snapshot
 
 _USAGE: Final = (
     "KV.SNAPSHOT takes a bucket, and OPEN, READ id [cursor [LIFETIMES]], PART id key cursor [LIFETIMES], CLOSE id, "

@@ -10,7 +10,7 @@ from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.commands import scores
 from quorate.api.resp.commands.collections import counting_common
 from quorate.api.resp.options import counted_keys
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from quorate.data import slices
 from quorate.data.types import sorted_sets
 from quorate.data.types.algebra import Operator

@@ -13,13 +13,13 @@ from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands import scores
 from quorate.api.resp.commands.collections import counting, sampling, scanning
 from quorate.api.resp.options import INTEGER_MAX, counted_keys, parse_options
-from quorate.core.cells import SORTED_SET
-from quorate.core.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from quorate.data import slices
 from quorate.data.failures import Failed
 from quorate.data.keys import require_lasting_kind
 from quorate.data.types import sorted_sets
+from quorate.node.crdt.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
+from quorate.node.crdt.elements import SORTED_SET
 
 _GROUP: Final = "sorted-set"
 _CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT, b"GT": IF_GREATER, b"LT": IF_LESS}

@@ -13,11 +13,11 @@ from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands import plain
 from quorate.api.resp.commands.expiry import expiry_of, invalid_time, lifetime_options, ttl_of
 from quorate.api.resp.options import INTEGER_MAX, flag, parse_options
-from quorate.core.buckets import TTL_S_MAX
-from quorate.core.changes import ALWAYS, IF_ABSENT, IF_PRESENT
-from quorate.core.errors import CallerError
+from quorate.base.errors import CallerError
 from quorate.data.lifetimes import TTL_MS_MAX
 from quorate.data.types import generic, strings
+from quorate.dynamo.ring.buckets import TTL_S_MAX
+from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_PRESENT
 
 _GROUP: Final = "string"
 

@@ -17,14 +17,14 @@ from quorate.api.resp.call import Call, handler_of
 from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, WRITE, Command
 from quorate.api.resp.commands.kv import got
 from quorate.api.resp.options import transact_clauses
-from quorate.core.buckets import TTL_S_MAX
-from quorate.core.causality.context import decode_context
-from quorate.core.changes import IF_UNCHANGED
-from quorate.core.databases import PREFIXES
-from quorate.core.keyspace import split_name
-from quorate.core.store import PutRequest
+from quorate.base.databases import PREFIXES
+from quorate.base.keyspace import split_name
 from quorate.data.conditional_writes import Condition, snapshot, write_if
 from quorate.data.lifetimes import BUCKET
+from quorate.dynamo.ring.buckets import TTL_S_MAX
+from quorate.dynamo.versions.context import decode_context
+from quorate.node.crdt.changes import IF_UNCHANGED
+from quorate.node.store import PutRequest
 
 
 async def _transact(call: Call, arguments: list[bytes]) -> bytes:

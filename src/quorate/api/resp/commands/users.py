@@ -1,6 +1,6 @@
 """KV.USERS, KV.USER: how operators change users. ACL WHOAMI: who a client is.
 
-    KV.USER SET name change [kind:salt:digest]     `change` is a `core.users.UserChange` as JSON
+    KV.USER SET name change [kind:salt:digest]     `change` is a `node.users.users.UserChange` as JSON
     KV.USER DELETE name
     KV.USER ACCESSKEY name                         the key for DynamoDB's API, of the newest password
 
@@ -15,9 +15,9 @@ import msgspec
 
 from quorate.api.resp import replies
 from quorate.api.resp.command import ADMIN, ANY_NUMBER, CONNECTION, Command
-from quorate.core.access_keys import access_key
-from quorate.core.errors import CallerError
-from quorate.core.users import PasswordHash, UserChange, users_document
+from quorate.base.errors import CallerError
+from quorate.node.users.access_keys import access_key
+from quorate.node.users.users import PasswordHash, UserChange, users_document
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

@@ -10,10 +10,10 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, execute
 from quorate.api.resp.options import database_number
 from quorate.api.resp.subscriptions import check_channel, publish
-from quorate.core import limits, steps
-from quorate.core.errors import CallerError
-from quorate.core.keyspace import split_name
-from quorate.core.limits import ISOLATED_KEYS_MAX, MIB, SCRIPT_DATA_BYTES_MAX
+from quorate.base import limits, steps
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import split_name
+from quorate.base.limits import ISOLATED_KEYS_MAX, MIB, SCRIPT_DATA_BYTES_MAX
 from quorate.data import listing
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.session import Operation

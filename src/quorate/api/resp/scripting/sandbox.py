@@ -30,8 +30,8 @@ from lupa import lua51
 from quorate.api.resp import replies
 from quorate.api.resp.scripting.scripts import Commands, Invocation
 from quorate.api.resp.scripting.source import checked_text, with_safe_functions
-from quorate.core.errors import CallerError
-from quorate.core.limits import (
+from quorate.base.errors import CallerError
+from quorate.base.limits import (
     ISOLATED_TURN_MS,
     KIB,
     LONG_SCRIPT_MS_MAX,

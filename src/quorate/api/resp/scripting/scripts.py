@@ -14,10 +14,10 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from quorate.api.resp import replies
-from quorate.core import limits
-from quorate.core.errors import CallerError
-from quorate.core.store import Failure
+from quorate.base import limits
+from quorate.base.errors import CallerError
 from quorate.data.failures import Failed
+from quorate.node.store import Failure
 
 if TYPE_CHECKING:
     from quorate.api.resp.scripting.sandbox import LuaSandbox

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from typing import Final
 
-from quorate.core.errors import CallerError
-from quorate.core.limits import KIB, MIB, SCRIPTS_BYTES_MAX
+from quorate.base.errors import CallerError
+from quorate.base.limits import KIB, MIB, SCRIPTS_BYTES_MAX
 
 _BRANCHES: Final = [re.compile(rb"%b\b(?<!\w%b)" % (word, word)) for word in (b"and", b"or", b"elseif", b"break")]
 """Whole words. An expression that begins with its letters is found many times faster."""

@@ -8,15 +8,15 @@ from functools import partial
 from math import inf
 from typing import Any, NamedTuple, TypeVar
 
+from quorate.base.databases import BUCKETS
+from quorate.base.errors import Unavailable
+from quorate.base.limits import MIB
 from quorate.cli.common.retry import DELAY_MAX_S, DELAY_MIN_S
 from quorate.cli.import_export.redis import contents
 from quorate.cli.import_export.redis.contents import Content
 from quorate.cli.import_export.redis.health import Room
 from quorate.cli.import_export.redis.servers import Command, KeyRefused, Server
 from quorate.cli.import_export.redis.source import Shard
-from quorate.core.databases import BUCKETS
-from quorate.core.errors import Unavailable
-from quorate.core.limits import MIB
 
 WRITE_BYTES_MAX = 2 * MIB
 WRITE_COMMANDS_MAX = 512

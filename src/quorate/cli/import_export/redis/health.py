@@ -12,11 +12,11 @@ from typing import NamedTuple
 
 import click
 
+from quorate.base.errors import CallerError, Unavailable
+from quorate.base.limits import KIB, MIB
 from quorate.cli.connections.cluster_link import pause
 from quorate.cli.import_export.redis.pages import PAGE_BYTES
 from quorate.cli.import_export.redis.servers import Info, Server
-from quorate.core.errors import CallerError, Unavailable
-from quorate.core.limits import KIB, MIB
 
 FREE_BYTES_MIN = 512 * KIB
 PAGE_BYTES_MIN = 32 * KIB

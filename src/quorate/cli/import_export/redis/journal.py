@@ -15,8 +15,8 @@ from pathlib import Path
 import msgspec
 
 from quorate._platform import sync_file
+from quorate.base.errors import CallerError, StartupError
 from quorate.cli.import_export.redis.servers import RESTARTED
-from quorate.core.errors import CallerError, StartupError
 from quorate.server.directory.json_files import read_as, reason, write_document
 
 _RESTART = "start over with --restart"

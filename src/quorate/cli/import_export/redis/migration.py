@@ -20,6 +20,8 @@ from typing import IO
 import click
 import msgspec
 
+from quorate.base.errors import CallerError, PeerError, Unavailable
+from quorate.base.plain_text import printable_line
 from quorate.cli.connections.bulk_client import ClusterAccess
 from quorate.cli.connections.link import CONNECT_TIMEOUT_S
 from quorate.cli.connections.tls import encrypted
@@ -33,8 +35,6 @@ from quorate.cli.import_export.settings import REJECTS_SHOWN_MAX, RedisTls, Sett
 from quorate.cli.output.json_values import key_fields
 from quorate.cli.output.tables import progress_bar
 from quorate.client.connections.credentials import login_arguments
-from quorate.core.errors import CallerError, PeerError, Unavailable
-from quorate.core.plain_text import printable_line
 from quorate.server.directory.json_files import reason
 from quorate.server.settings.addresses import parse_address
 

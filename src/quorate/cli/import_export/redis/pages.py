@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from quorate.base.limits import MIB
 from quorate.cli.import_export.redis.servers import Command, Server
-from quorate.core.limits import MIB
-from quorate.core.pages.members import TOO_MUCH
+from quorate.node.pages.members import TOO_MUCH
 
 FIRST_COUNT = 32
 COUNT_MAX = 500

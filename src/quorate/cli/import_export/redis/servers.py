@@ -9,8 +9,8 @@ from typing import Any
 
 import hiredis
 
+from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown, PeerError, QuorateError, Unavailable
 from quorate.cli.connections.link import reply_error
-from quorate.core.errors import CallerError, Forbidden, OutcomeUnknown, PeerError, QuorateError, Unavailable
 from quorate.server.directory.json_files import reason
 
 Command = Sequence[bytes]

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from quorate.base.limits import VALUE_BYTES_CEILING
 from quorate.cli.import_export.redis.health import Room
 from quorate.cli.import_export.redis.pages import COUNT_MAX, FIRST_COUNT, Pace
 from quorate.cli.import_export.redis.servers import Command, Server
-from quorate.core.limits import VALUE_BYTES_CEILING
 
 _LENGTHS = {b"hash": b"HLEN", b"set": b"SCARD", b"zset": b"ZCARD", b"list": b"LLEN", b"stream": b"XLEN"}
 _SAMPLES = b"10000"

@@ -10,13 +10,13 @@ from functools import partial
 from typing import NamedTuple
 from urllib.parse import unquote_to_bytes, urlsplit
 
+from quorate.base.databases import DATABASES
+from quorate.base.errors import CallerError, Forbidden, Unavailable
+from quorate.base.keyspace import slot_of_name
 from quorate.cli.connections.tls import client_context
 from quorate.cli.import_export.redis.health import Health
 from quorate.cli.import_export.redis.servers import Command, Info, KeyRefused, Server
 from quorate.cli.import_export.settings import RedisTls
-from quorate.core.databases import DATABASES
-from quorate.core.errors import CallerError, Forbidden, Unavailable
-from quorate.core.keyspace import slot_of_name
 
 PORT_DEFAULT = 6379
 CONNECT_TIMEOUT_S = 5.0

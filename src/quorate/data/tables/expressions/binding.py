@@ -6,9 +6,12 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
-from quorate.core.tables import limits
-from quorate.core.tables.errors import TableError, invalid
-from quorate.core.tables.values import (
+from quorate.data.tables import limits
+from quorate.data.tables.errors import TableError, invalid
+from quorate.data.tables.expressions import syntax
+from quorate.data.tables.expressions.reserved_words import RESERVED_WORDS
+from quorate.data.tables.expressions.syntax import Action, BadExpression, Call, Constant, Node, Path, Placeholder
+from quorate.data.tables.values import (
     SCALARS,
     SETS,
     TYPES,
@@ -20,9 +23,6 @@ from quorate.core.tables.values import (
     kind_of,
     text_size,
 )
-from quorate.data.tables.expressions import syntax
-from quorate.data.tables.expressions.reserved_words import RESERVED_WORDS
-from quorate.data.tables.expressions.syntax import Action, BadExpression, Call, Constant, Node, Path, Placeholder
 
 T = TypeVar("T")
 

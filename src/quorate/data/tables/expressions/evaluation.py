@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final
 
-from quorate.core.steps import Divided
-from quorate.core.tables.values import SCALARS, Item, Value, comparable, kind_of
+from quorate.base.steps import Divided
 from quorate.data.tables.expressions.syntax import Call, Constant, Node, Path
+from quorate.data.tables.values import SCALARS, Item, Value, comparable, kind_of
 
 _FEW_PATHS: Final = 8
 _ORDERS: Final[dict[str, Callable[[bytes, bytes], bool]]] = {

@@ -14,8 +14,8 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
-from quorate.core.tables import limits
-from quorate.core.tables.values import Value, text_size
+from quorate.data.tables import limits
+from quorate.data.tables.values import Value, text_size
 
 T = TypeVar("T")
 

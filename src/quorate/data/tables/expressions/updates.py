@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from copy import copy
 from typing import Any, Final
 
-from quorate.core.tables import numbers
-from quorate.core.tables.errors import invalid
-from quorate.core.tables.limits import ITEM_BYTES_MAX, NESTING_MAX
-from quorate.core.tables.values import TOO_DEEP, Item, Value, depth_of, kind_of, set_of, value_size
+from quorate.data.tables import numbers
+from quorate.data.tables.errors import invalid
 from quorate.data.tables.expressions.evaluation import find
 from quorate.data.tables.expressions.syntax import Action, Call, Constant, Node, Path
+from quorate.data.tables.limits import ITEM_BYTES_MAX, NESTING_MAX
+from quorate.data.tables.values import TOO_DEEP, Item, Value, depth_of, kind_of, set_of, value_size
 
 WRONG_TYPE: Final = "An operand in the update expression has an incorrect data type"
 TOO_LARGE: Final = "Item size to update has exceeded the maximum allowed size"

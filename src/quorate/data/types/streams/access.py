@@ -9,17 +9,17 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import Final, TypeVar, overload
 
-from quorate.core.cells import STREAM
-from quorate.core.errors import CallerError, StorageError
-from quorate.core.limits import COLLECTION_READ_BYTES_MAX
-from quorate.core.pages.members import TOO_MUCH
-from quorate.core.steps import Divided
+from quorate.base.errors import CallerError, StorageError
+from quorate.base.limits import COLLECTION_READ_BYTES_MAX
+from quorate.base.steps import Divided
 from quorate.data import paged_reads, slices
 from quorate.data.keys import Key, require_streams
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import cells
 from quorate.data.types.streams.stored import ID_MAX, Entry, Id, Stream
+from quorate.node.crdt.elements import STREAM
+from quorate.node.pages.members import TOO_MUCH
 
 T = TypeVar("T")
 

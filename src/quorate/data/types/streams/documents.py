@@ -7,11 +7,11 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from quorate.core.errors import CallerError
-from quorate.core.pages.members import Members
-from quorate.core.record_types import Cells, CellValue
-from quorate.core.steps import Divided
+from quorate.base.errors import CallerError
+from quorate.base.steps import Divided
 from quorate.data.types.streams.stored import UNKNOWN, Consumer, Group, Head, Id, Pending, Stream, id_text, parse_id
+from quorate.dynamo.versions.record_types import Cells, CellValue
+from quorate.node.pages.members import Members
 
 _PER_STEP: Final = 1_024
 _Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from quorate.core.errors import CallerError
-from quorate.core.steps import Divided
+from quorate.base.errors import CallerError
+from quorate.base.steps import Divided
 from quorate.data.types.streams.stored import ID_MAX, PART_MAX, STEP_ENTRIES_MAX, Head, Id, Stream, each
 
 _BLOCK: Final = 100

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
-from quorate.core.steps import Divided
+from quorate.base.steps import Divided
 from quorate.data.types.streams.stored import (
     STEP_ENTRIES_MAX,
     UNKNOWN,

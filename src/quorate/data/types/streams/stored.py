@@ -18,14 +18,14 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from msgspec import msgpack
 
-from quorate.core.cells import STREAM
-from quorate.core.changes import ASSIGN, REMOVE, Change
-from quorate.core.errors import CallerError
-from quorate.core.limits import CELLS_MAX, COLLECTION_READ_BYTES_MAX
-from quorate.core.pages.layout import size_of
-from quorate.core.pages.members import TOO_MUCH, Members
-from quorate.core.record_types import Cell
-from quorate.core.steps import Divided
+from quorate.base.errors import CallerError
+from quorate.base.limits import CELLS_MAX, COLLECTION_READ_BYTES_MAX
+from quorate.base.steps import Divided
+from quorate.dynamo.versions.record_types import Cell
+from quorate.node.crdt.changes import ASSIGN, REMOVE, Change
+from quorate.node.crdt.elements import STREAM
+from quorate.node.pages.layout import size_of
+from quorate.node.pages.members import TOO_MUCH, Members
 
 T = TypeVar("T")
 U = TypeVar("U")

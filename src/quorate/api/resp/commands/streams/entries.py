@@ -8,8 +8,8 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, on_key
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, bound, id_reply, long_entries_reply, number, options
-from quorate.core.errors import CallerError
-from quorate.core.steps import Divided
+from quorate.base.errors import CallerError
+from quorate.base.steps import Divided
 from quorate.data.types.streams import access, entries
 from quorate.data.types.streams.entries import NewId, Trim
 from quorate.data.types.streams.stored import INVALID_ID, PART_MAX, Id, Stream, each, parse_id

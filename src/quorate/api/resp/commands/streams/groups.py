@@ -9,8 +9,8 @@ from quorate.api.resp.call import Call, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands.streams import syntax
 from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, bound, id_reply, in_group, number, options
-from quorate.core.errors import CallerError
-from quorate.core.steps import Divided
+from quorate.base.errors import CallerError
+from quorate.base.steps import Divided
 from quorate.data.types.streams import access, groups
 from quorate.data.types.streams.groups import Claim
 from quorate.data.types.streams.stored import UNKNOWN, VISITS_PER_STEP, Entry, Group, Stream, each, id_text, parse_id

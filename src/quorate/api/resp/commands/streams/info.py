@@ -10,8 +10,8 @@ from quorate.api.resp.call import Call, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ
 from quorate.api.resp.commands.streams import syntax
 from quorate.api.resp.options import INTEGER_MAX
-from quorate.core.errors import CallerError
-from quorate.core.steps import Divided
+from quorate.base.errors import CallerError
+from quorate.base.steps import Divided
 from quorate.data.types.streams import access
 from quorate.data.types.streams.groups import Progress, idle_ms
 from quorate.data.types.streams.stored import UNKNOWN, VISITS_PER_STEP, Consumer, Entry, Group, Stream, each, id_text

@@ -9,8 +9,8 @@ from typing import Final
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call
 from quorate.api.resp.options import INTEGER_MAX
-from quorate.core.errors import CallerError
-from quorate.core.steps import Divided
+from quorate.base.errors import CallerError
+from quorate.base.steps import Divided
 from quorate.data.types.streams.access import ENTRIES_PER_TURN, Function
 from quorate.data.types.streams.stored import ID_MAX, PART_MAX, Entry, Id, each, id_text, parse_id
 

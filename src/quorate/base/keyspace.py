@@ -1,0 +1,210 @@
+"""Names and places of keys: RESP names, slots, and the byte strings under which records are stored.
+
+Redis clients send any bytes as a name. A name is `bucket:key` if a valid bucket name is before its first colon.
+All other names are keys of the default bucket as they are: `alice`, `:1:alice`, or 65 bytes and then a colon.
+
+The default bucket can also have a key that looks like `bucket:key`, through HTTP or the Python client. Its name has
+`default:` in front. Any other name that begins with `default:` is a bare key, like `alice`.
+
+Invariants:
+- Each (bucket, key) pair has exactly one name, and each name is that of one pair. Redis Cluster clients compute the
+  slot from the name that they send, so a second name for a key would have another slot.
+- The name alone decides the slot, whichever interface the key came by.
+- slot = CRC16 (XMODEM) of the canonical name, or of its `{tag}`, modulo 16384, as in Redis Cluster; that is what
+  lets every Redis Cluster client route straight to a coordinator.
+- A storage key starts with its partition, so that a partition is one contiguous range: cheap to stream, hash, drop.
+
+Rejected: `default:alice` as an alias of `alice` (their slots differ); refusing that prefix (Redis software that uses it
+would fail); a leading colon for the default bucket (`:1:alice` would be listed as `1:alice`); no colons in its keys
+(users expect `user:1` to work).
+"""
+
+from __future__ import annotations
+
+from binascii import crc_hqx
+from typing import Final
+
+from xxhash import xxh3_64_intdigest
+
+from quorate.base.byte_scans import index_of
+from quorate.base.errors import CallerError
+from quorate.base.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX, SLOTS
+
+DEFAULT_BUCKET: Final = b"default"
+ALL_BUCKETS: Final = b""
+"""In requests that list keys."""
+_DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
+_SLOT_MASK: Final = SLOTS - 1
+_SPACE: Final = 0x20
+_COLON: Final = 0x3A
+_OPENING_BRACE: Final = 0x7B
+_DELETE: Final = 0x7F
+BUCKET_SUFFIX_BYTES: Final = 9
+"""A zero byte, which no name contains, and the id of a bucket generation."""
+_KEY_HASH_MASK: Final = 0xFFFF_FFFF
+_crc: Final = crc_hqx
+_hash: Final = xxh3_64_intdigest
+"""Names that compiled code need not look up each time."""
+
+
+def stored_bucket(name: bytes, bucket_generation: int) -> bytes:
+    """What stands for a bucket generation in storage keys and in requests between nodes."""
+    return name + bucket_generation.to_bytes(BUCKET_SUFFIX_BYTES, "big") if bucket_generation else name
+
+
+def _has_suffix(stored: bytes) -> bool:
+    return len(stored) > BUCKET_SUFFIX_BYTES and stored[len(stored) - BUCKET_SUFFIX_BYTES] == 0
+
+
+def bucket_name(stored: bytes) -> bytes:
+    """The name of a stored bucket."""
+    return stored[:-BUCKET_SUFFIX_BYTES] if _has_suffix(stored) else stored
+
+
+def bucket_generation_of(stored: bytes) -> int:
+    return int.from_bytes(stored[-BUCKET_SUFFIX_BYTES:], "big") if _has_suffix(stored) else 0
+
+
+def bucket_prefixes(partition: int, name: bytes) -> list[bytes]:
+    """What the storage keys of a bucket begin with, in order: in bucket generation 0, and in all later ones."""
+    return [storage_key(partition, name, b""), storage_key(partition, stored_bucket(name, 1), b"")[:-8]]
+
+
+def split_name(name: bytes) -> tuple[bytes, bytes]:
+    """(bucket, key) of a RESP name. Raises `CallerError` if the key is too long."""
+    colon = index_of(name, _COLON, BUCKET_NAME_BYTES_MAX + 1)
+    bucket, key = name[: max(0, colon)], name[colon + 1 :]
+    if not is_bucket_name(bucket) or (bucket == DEFAULT_BUCKET and not _names_bucket(key[:KEY_BYTES_MAX])):
+        bucket, key = DEFAULT_BUCKET, name
+    if len(key) > KEY_BYTES_MAX:
+        check_key(key)
+    return bucket, key
+
+
+def canonical_name(bucket: bytes, key: bytes) -> bytes:
+    """The RESP name of (bucket, key): the inverse of `split_name`. All bucket generations have the same names."""
+    bucket = bucket_name(bucket)
+    if bucket != DEFAULT_BUCKET:
+        return bucket + b":" + key
+    return _DEFAULT_PREFIX + key if b":" in key and _names_bucket(key) else key
+
+
+def _names_bucket(name: bytes) -> bool:
+    """Is there a bucket's name before a colon, after any number of `default:`?"""
+    begin = 0
+    while name.startswith(_DEFAULT_PREFIX, begin):
+        begin += len(_DEFAULT_PREFIX)
+    end = name.find(b":", begin)
+    return end >= 0 and is_bucket_name(name[begin:end])
+
+
+def slot_of_name(name: bytes) -> int:
+    """The Redis Cluster slot of a name, 0…16383.
+
+    Only the text between the first `{` and the next `}` counts, if there is any.
+    """
+    if _OPENING_BRACE in name:
+        opening = name.find(b"{")
+        closing = name.find(b"}", opening + 1)
+        if closing > opening + 1:
+            return _crc(name[opening + 1 : closing], 0) & _SLOT_MASK
+    return _crc(name, 0) & _SLOT_MASK
+
+
+def slot_of_tag(bucket: bytes, prefix: bytes) -> int | None:
+    """The slot of all keys of a bucket that begin with `prefix`; None if they have several, since it has no `{tag}`."""
+    name = canonical_name(bucket, prefix)
+    opening = name.find(b"{")
+    return slot_of_name(name) if opening >= 0 and name.find(b"}", opening + 1) > opening + 1 else None
+
+
+def check_tag(bucket: bytes, prefix: bytes) -> int:
+    """The slot of all keys of a bucket that begin with `prefix`. Raises `CallerError` if they have several."""
+    slot = slot_of_tag(bucket, prefix)
+    if slot is None:
+        shown = prefix[:32].decode("utf-8", "replace")
+        raise CallerError(
+            f"only keys that share a tag have an order: begin with {{tag}}, such as {{alice}}, not '{shown}'"
+        )
+    return slot
+
+
+def storage_key(partition: int, bucket: bytes, key: bytes) -> bytes:
+    """partition (2 bytes, big-endian) ‖ length of bucket (1 byte) ‖ bucket ‖ key."""
+    return b"%b%b%b%b" % (partition.to_bytes(2, "big"), len(bucket).to_bytes(1, "big"), bucket, key)
+
+
+def listed_key(partition: int, bucket: bytes, key: bytes) -> bytes:
+    """The storage key of a key as listings of `bucket` show it. Those of all buckets show storage keys without their
+    partition."""
+    return partition.to_bytes(2, "big") + key if bucket == ALL_BUCKETS else storage_key(partition, bucket, key)
+
+
+def split_listed_key(bucket: bytes, key: bytes) -> tuple[bytes, bytes]:
+    """(bucket, key) of a key as listings of `bucket` show it."""
+    return split_storage_key(b"\0\0" + key)[1:] if bucket == ALL_BUCKETS else (bucket, key)
+
+
+def split_storage_key(stored: bytes) -> tuple[int, bytes, bytes]:
+    """(partition, bucket, key): the inverse of `storage_key`."""
+    end = 3 + stored[2]
+    return stored[0] << 8 | stored[1], stored[3:end], stored[end:]
+
+
+def is_storage_key(stored: bytes, partitions: int) -> bool:
+    """Is `stored` a storage key in a ring of so many partitions?
+
+    Whether its key belongs into that partition is not asked: in another one, nobody finds it, and it does no harm.
+    """
+    return len(stored) > 3 and 0 < stored[2] <= len(stored) - 3 and stored[0] << 8 | stored[1] < partitions
+
+
+def key_hash(stored: bytes) -> int:
+    """32 bits that stand for the bucket and key of a storage key, never 0: a context carries them, so that the context
+    of another key is recognised. The bits above them come from the bucket generation."""
+    end = 3 + stored[2] if len(stored) > 2 else 0
+    if not 3 + BUCKET_SUFFIX_BYTES < end <= len(stored) or stored[end - BUCKET_SUFFIX_BYTES]:
+        return _hash(stored[2:]) & _KEY_HASH_MASK or 1
+    _, bucket, key = split_storage_key(stored)
+    plain: int = _hash(storage_key(0, bucket_name(bucket), key)[2:]) & _KEY_HASH_MASK or 1
+    return (bucket_generation_of(bucket) & _KEY_HASH_MASK) << 32 | plain
+
+
+def is_same_key(one: int, other: int) -> bool:
+    """True if two results of `key_hash` are of one key, in any bucket generations."""
+    return one & _KEY_HASH_MASK == other & _KEY_HASH_MASK
+
+
+def is_same_bucket_generation(one: int, other: int) -> bool:
+    """True if two results of `key_hash` for one key are of one bucket generation."""
+    return one >> 32 == other >> 32
+
+
+def prefix_end(prefix: bytes) -> bytes:
+    """The smallest byte string above everything that starts with `prefix`, itself the beginning of a storage key."""
+    stripped = prefix.rstrip(b"\xff")
+    assert stripped, "a storage key starts with its partition, which is below 0x4000"
+    return stripped[:-1] + bytes([stripped[-1] + 1])
+
+
+def is_bucket_name(name: bytes) -> bool:
+    """True if `name` has a valid length, no colon and no control character."""
+    if not 1 <= len(name) <= BUCKET_NAME_BYTES_MAX:
+        return False
+    for at in range(len(name)):  # Compiled, an index is much faster than an iterator or a set.
+        byte = name[at]
+        if byte < _SPACE or byte in (_COLON, _DELETE):
+            return False
+    return True
+
+
+def check_bucket_name(bucket: bytes) -> None:
+    if not 1 <= len(bucket) <= BUCKET_NAME_BYTES_MAX:
+        raise CallerError(f"a bucket's name has 1 to {BUCKET_NAME_BYTES_MAX} bytes; this one has {len(bucket)}")
+    if not is_bucket_name(bucket):
+        raise CallerError("a bucket's name holds neither colons nor control characters")
+
+
+def check_key(key: bytes) -> None:
+    if len(key) > KEY_BYTES_MAX:
+        raise CallerError(f"a key has at most {KEY_BYTES_MAX} bytes; this one has {len(key)}")

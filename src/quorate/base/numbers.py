@@ -1,0 +1,76 @@
+"""Numbers in strings and hashes, as Redis reads and writes them.
+
+Fractions are decimal numbers here, so that 0.1 and 0.2 make 0.3, and every replica gets the same sum.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from decimal import Decimal, InvalidOperation
+from typing import Final
+
+from quorate.base.byte_scans import decimal_in
+from quorate.base.errors import CallerError
+from quorate.base.ranges import COUNT_MAX, FLOAT_MAX
+
+Number = int | Decimal
+NUMBER_BYTES_MAX: Final = 256
+_SMALL: Final = 1 << 60
+"""Compiled code compares integers below this without calls."""
+_ZERO: Final = 0x30
+
+
+def number_of(text: bytes) -> Number | None:
+    """The number in `text`: an integer only if it is written as Redis writes them. None: there is none."""
+    if (number := decimal_in(text, 0, len(text))) > 0 and text[0] != _ZERO:
+        return number
+    if len(text) <= 20 and text.removeprefix(b"-").isdigit():
+        number = int(text)
+        if text == b"%d" % number and -COUNT_MAX - 1 <= number <= COUNT_MAX:
+            return number
+    if len(text) > NUMBER_BYTES_MAX or b"_" in text or text != text.strip():
+        return None
+    try:
+        value = Decimal(float.fromhex(text.decode()) if b"x" in text.lower() else text.decode())
+    except (ValueError, OverflowError, InvalidOperation):
+        return None
+    return value if value.is_finite() and value.copy_abs() <= FLOAT_MAX else None
+
+
+def total(numbers: Sequence[int | float | Decimal]) -> Number:
+    """The sum: an integer if all are."""
+    whole = 0
+    for number in numbers:
+        if not isinstance(number, int):
+            return _decimal_total(numbers)
+        whole += number
+    return whole
+
+
+def _decimal_total(numbers: Sequence[int | float | Decimal]) -> Decimal:
+    return sum(
+        [Decimal(repr(number)) if isinstance(number, float) else Decimal(number) for number in numbers], Decimal(0)
+    )
+
+
+def amount_of(number: Number) -> int | float:
+    """As a cell holds it (`ranges.Amount`)."""
+    return number if isinstance(number, int) and -COUNT_MAX - 1 <= number <= COUNT_MAX else float(number)
+
+
+def text_of(number: Number) -> bytes:
+    """Without an exponent, and without a fraction that is 0."""
+    if isinstance(number, int):
+        return str(number).encode()
+    text = format(number, "f")
+    return (text.rstrip("0").rstrip(".") if "." in text else text).encode()
+
+
+def refuse_overflow(number: Number) -> None:
+    """Raise `CallerError` for a sum that Redis would not store."""
+    if isinstance(number, int) and -_SMALL < number < _SMALL:
+        return
+    if isinstance(number, int) and not -COUNT_MAX - 1 <= number <= COUNT_MAX:
+        raise CallerError("increment or decrement would overflow")
+    if not -FLOAT_MAX <= number <= FLOAT_MAX:
+        raise CallerError("increment would produce NaN or Infinity")

@@ -1,1 +1,0 @@
-"""Secondary indexes: their declarations, the terms of a record, and queries."""

@@ -1,1 +1,0 @@
-"""Large collections as trees of pages. docs/internals/pages.md explains the design."""

@@ -1,0 +1,47 @@
+"""Refusals, with DynamoDB's error types. Programs match on the messages too, so those are DynamoDB's as well."""
+
+from __future__ import annotations
+
+from typing import Any, Final, Self
+
+from quorate.base.errors import CallerError
+
+INVALID_PARAMETER: Final = "One or more parameter values were invalid: "
+
+
+class TableError(CallerError):
+    """Nothing was done. `kind` is the error's type, and `fields` are further members of the reply."""
+
+    def __init__(self, kind: str, message: str, **fields: Any) -> None:
+        super().__init__(message)
+        self.kind = kind
+        self.fields = fields
+        self.older_wording = message
+        """DynamoDB has two checkers of values. Scans, batched writes and transactions use the older one."""
+
+    def formerly(self, wording: str) -> Self:
+        self.older_wording = wording
+        return self
+
+
+class Mismatch(TableError):
+    """A key is missing, or has the wrong type. A transaction reports this among its cancellation reasons."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__("ValidationException", message)
+
+
+def invalid(message: str) -> TableError:
+    return TableError("ValidationException", message)
+
+
+def invalid_parameter(message: str) -> TableError:
+    return invalid(INVALID_PARAMETER + message)
+
+
+def not_found(detail: str = "") -> TableError:
+    return TableError("ResourceNotFoundException", "Requested resource not found" + (detail and f": {detail}"))
+
+
+def unsupported(what: str, advice: str = "") -> TableError:
+    return invalid(f"{what} is not supported by Quorate{advice and f'. {advice}'}")

@@ -1,0 +1,231 @@
+"""A table's description, and the layout of its bucket. Both are stored formats.
+
+    table                                   the description, as JSON
+    i<schema>{<tag>}<length><pk>/<sk>       an item, as DynamoDB's JSON
+    r<schema>{<tag>}<length><pk>/<sk>       receipts of an item's updates (`data.tables.receipts`)
+    s<stream>.<shard>[.<page>]              records of a stream (`data.tables.streams`)
+
+The tag is a hash of the partition key, so its items are in one partition, in the order of their sort keys. `<schema>`
+is a hash of the key schema: a write meant for a deleted table cannot put a malformed item into its successor.
+The bucket holds all of a table, so a backup or export of the bucket restores it.
+"""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from xxhash import xxh3_64_hexdigest, xxh3_128_hexdigest
+
+from quorate.base.limits import BUCKET_NAME_BYTES_MAX
+from quorate.data.tables.errors import INVALID_PARAMETER, Mismatch, invalid, invalid_parameter
+from quorate.data.tables.values import ITEM_TOO_LARGE, Item, Value, item_size, kind_of, value_size
+from quorate.dynamo.versions.record_types import KeyName
+from quorate.node.buckets.table_names import BUCKET_PREFIX, limits
+from quorate.node.indexes.item_keys import ordered
+
+DESCRIPTION_KEY: Final = b"table"
+JSON_TYPE: Final = "application/json"
+SORT_MARK: Final = b"/"
+KEY_MISMATCH: Final = "The provided key element does not match the schema"
+_NOT_VALID: Final = "One or more parameter values are not valid. "
+_NAME_HASH_LENGTH: Final = 20
+_SHORT_KEY: Final = limits.SORT_KEY_BYTES_MAX // 4
+"""A text of this length fits any key, whatever its characters."""
+
+
+def bucket_of(name: str) -> bytes:
+    """A name that is too long for a bucket is cut, and ends with `~` and a hash."""
+    bucket = BUCKET_PREFIX + name.encode()
+    if len(bucket) <= BUCKET_NAME_BYTES_MAX:
+        return bucket
+    digest = xxh3_128_hexdigest(bucket)[:_NAME_HASH_LENGTH].encode()
+    return bucket[: BUCKET_NAME_BYTES_MAX - _NAME_HASH_LENGTH - 1] + b"~" + digest
+
+
+class Attribute(NamedTuple):
+    name: str
+    kind: str
+
+
+class KeySchema(msgspec.Struct, frozen=True):
+    """Only a global index may have several attributes in each part."""
+
+    partition: tuple[Attribute, ...]
+    sort: tuple[Attribute, ...] = ()
+
+    @property
+    def attributes(self) -> tuple[Attribute, ...]:
+        return self.partition + self.sort
+
+
+class Index(msgspec.Struct, frozen=True, omit_defaults=True):
+    name: str
+    schema: KeySchema
+    local: bool
+    projection: str
+    """`ALL`, `KEYS_ONLY` or `INCLUDE`."""
+    included: tuple[str, ...] = ()
+    settings: dict[str, Any] = {}
+    """As in `Table`."""
+
+
+class Stream(msgspec.Struct, frozen=True, omit_defaults=True):
+    created_ms: int
+    """Unique among the streams of a table."""
+    view: str
+    shards: int
+    disabled_ms: int = 0
+
+    def is_kept(self, now_ms: int) -> bool:
+        return not self.disabled_ms or now_ms - self.disabled_ms < limits.STREAM_RETENTION_MS
+
+
+class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
+    name: str
+    id: str
+    created_ms: int
+    schema: KeySchema
+    indexes: tuple[Index, ...] = ()
+    streams: tuple[Stream, ...] = ()
+    """The newest last. Only that one can be enabled."""
+    ttl_attribute: str = ""
+    protected: bool = False
+    """Against deletion."""
+    deleting: bool = False
+    settles_ms: int = 0
+    """When all nodes know the latest change of the stream."""
+    tags: dict[str, str] = {}
+    settings: dict[str, Any] = {}
+    """Parameters without an effect, such as `ProvisionedThroughput`. Tools expect to read them back."""
+    counts: dict[str, tuple[int, int]] = {}
+    """Index, or "" for the table → (items, bytes) at `counted_ms`."""
+    counted_ms: int = 0
+
+    @cached_property
+    def bucket(self) -> bytes:
+        return bucket_of(self.name)
+
+    @cached_property
+    def key_schema(self) -> tuple[Attribute, ...]:
+        return self.schema.attributes
+
+    @cached_property
+    def item_prefix(self) -> bytes:
+        return b"i" + xxh3_64_hexdigest(msgspec.json.encode(self.schema.attributes))[:4].encode()
+
+    @cached_property
+    def stream(self) -> Stream | None:
+        """The one that is enabled."""
+        return self.streams[-1] if self.streams and not self.streams[-1].disabled_ms else None
+
+    def index(self, name: str) -> Index | None:
+        return next((index for index in self.indexes if index.name == name), None)
+
+    def collection_prefix(self, partition_key: bytes) -> bytes:
+        """What the keys of all items with this partition key begin with."""
+        tag = xxh3_64_hexdigest(partition_key)[:4].encode()
+        return b"%b{%b}%b%b" % (self.item_prefix, tag, len(partition_key).to_bytes(2, "big"), partition_key)
+
+    def key_of(self, item: Item) -> KeyName:
+        """Where a checked item or key is stored."""
+        name, kind = self.key_schema[0]
+        key = self.collection_prefix(ordered(kind, item[name][kind])) + SORT_MARK
+        for name, kind in self.schema.sort:
+            key += ordered(kind, item[name][kind])
+        return self.bucket, key
+
+    def key_attributes(self, item: Item, index: Index | None = None) -> Item:
+        attributes = self.schema.attributes + (index.schema.attributes if index else ())
+        return {name: item[name] for name, _ in attributes}
+
+    def entry(self, item: Item | None, index: Index) -> Item | None:
+        """What an index holds of an item. None: the item is not in it."""
+        if item is None or not all(_fits(item, one, index.schema) for one in index.schema.attributes):
+            return None
+        if index.projection == "ALL":
+            return item
+        return self.key_attributes(item, index) | {name: item[name] for name in index.included if name in item}
+
+    # Each check raises `TableError`.
+
+    def check_key(self, key: Item) -> None:
+        for name, kind in self.key_schema:
+            if kind not in key.get(name, ()) or len(key) != len(self.key_schema):
+                raise Mismatch(KEY_MISMATCH)
+        self._check_key_values(key)
+
+    def check_item(self, item: Item) -> None:
+        for name, kind in self.key_schema:
+            if name not in item:
+                raise Mismatch(f"{INVALID_PARAMETER}Missing the key {name} in the item")
+            if kind not in item[name]:
+                types = f"expected: {kind} actual: {kind_of(item[name])}"
+                raise Mismatch(f"{INVALID_PARAMETER}Type mismatch for key {name} {types}")
+        self._check_key_values(item)
+        self.check_index_keys(item)
+
+    def check_index_keys(self, item: Item, by_update: bool = False) -> None:
+        for index in self.indexes:
+            for attribute in index.schema.attributes:
+                if attribute.name in item:
+                    _check_index_key(index, attribute, item[attribute.name], by_update)
+
+    def _check_key_values(self, item: Item) -> None:
+        for attribute in self.key_schema:
+            value = item[attribute.name]
+            if not 0 < len(value[attribute.kind]) <= _SHORT_KEY:
+                check_key_value(attribute, value, attribute in self.schema.partition)
+
+
+def _fits(item: Item, attribute: Attribute, schema: KeySchema) -> bool:
+    """An item that is older than an index may hold a value that is no valid key."""
+    text = item.get(attribute.name, {}).get(attribute.kind, "")
+    if len(text) <= _SHORT_KEY:
+        return bool(text)
+    most = limits.PARTITION_KEY_BYTES_MAX if attribute in schema.partition else limits.SORT_KEY_BYTES_MAX
+    return value_size(item[attribute.name]) <= most
+
+
+def is_too_large(item: Item) -> bool:
+    # An item's JSON is never smaller than its size, and is much faster to measure.
+    return len(msgspec.json.encode(item)) > limits.ITEM_BYTES_MAX and item_size(item) > limits.ITEM_BYTES_MAX
+
+
+def check_size(item: Item) -> None:
+    if is_too_large(item):
+        raise invalid(ITEM_TOO_LARGE)
+
+
+def check_key_value(attribute: Attribute, value: Value, is_partition_key: bool) -> None:
+    size = value_size(value)
+    if not size:
+        raise invalid(f"{_NOT_VALID}{_empty(attribute)} Key: {attribute.name}")
+    if is_partition_key and size > limits.PARTITION_KEY_BYTES_MAX:
+        raise invalid_parameter("Size of hashkey has exceeded the maximum size limit of2048 bytes")
+    if not is_partition_key and size > limits.SORT_KEY_BYTES_MAX:
+        raise invalid_parameter("Aggregated size of all range keys has exceeded the size limit of 1024 bytes")
+
+
+def _check_index_key(index: Index, attribute: Attribute, value: Value, by_update: bool) -> None:
+    name, kind = attribute
+    if kind not in value:
+        types = f"Expected: {kind} Actual: {kind_of(value)}"
+        raise Mismatch(f"{INVALID_PARAMETER}Type mismatch for Index Key {name} {types} IndexName: {index.name}")
+    size = value_size(value)
+    if not size and by_update:
+        attempt = "The update expression attempted to update a secondary index key to a value that is not supported."
+        raise invalid(f"{_NOT_VALID}{attempt} {_empty(attribute)}")
+    if not size:
+        refusal = "A value specified for a secondary index key is not supported."
+        raise invalid(f"{_NOT_VALID}{refusal} {_empty(attribute)} IndexName: {index.name}, IndexKey: {name}")
+    most = limits.PARTITION_KEY_BYTES_MAX if attribute in index.schema.partition else limits.SORT_KEY_BYTES_MAX
+    if size > most:
+        sizes = f"Actual Size: {size} bytes Max Size: {most} bytes"
+        raise invalid_parameter(f"Size limit exceeded for Index Key {name} {sizes} IndexName: {index.name}")
+
+
+def _empty(attribute: Attribute) -> str:
+    kind = "string" if attribute.kind == "S" else "binary"
+    return f"The AttributeValue for a key attribute cannot contain an empty {kind} value."

@@ -1,0 +1,271 @@
+"""Attribute values, in the form that DynamoDB sends them: `{"S": "text"}`, `{"L": [{"N": "1"}]}`.
+
+Values are checked once, when they arrive, and made canonical: numbers in plain notation, sets sorted. So equal values
+are equal in Python, and a stored item can be sent as it is. Values are never changed in place.
+"""
+
+from __future__ import annotations
+
+from binascii import a2b_base64, b2a_base64
+from collections.abc import Iterable
+from typing import Any, Final
+
+from quorate.base.steps import Divided
+from quorate.data.tables.errors import INVALID_PARAMETER, TableError, invalid, invalid_parameter
+from quorate.data.tables.limits import ATTRIBUTE_NAME_BYTES_MAX, NESTING_MAX
+from quorate.data.tables.numbers import canonical, size_of_number
+from quorate.node.indexes.item_keys import ordered
+
+Value = dict[str, Any]
+Item = dict[str, Value]
+
+SCALARS: Final = ("S", "N", "B")
+SETS: Final = ("SS", "NS", "BS")
+_JSON_TYPES: Final = {
+    **dict.fromkeys(SCALARS, str),
+    **dict.fromkeys(SETS, list),
+    **{"L": list, "M": dict, "BOOL": bool, "NULL": bool},  # noqa: PIE800
+}
+TYPES: Final = tuple(_JSON_TYPES)
+TOO_DEEP: Final = (
+    "Nesting Levels have exceeded supported limits: Attributes in the item have nested levels beyond supported limit"
+)
+ITEM_TOO_LARGE: Final = "Item size has exceeded the maximum allowed size"
+_VALUES_PER_STEP: Final = 128
+_EMPTY_SETS: Final = {
+    "SS": "An string set  may not be empty",
+    "NS": "An number set  may not be empty",
+    "BS": "Binary sets should not be empty",
+}
+_SHORT_NAME: Final = ATTRIBUTE_NAME_BYTES_MAX // 4
+"""A name of this length fits, whatever its characters."""
+_ONE_TYPE: Final = "must contain exactly one of the supported datatypes"
+SEVERAL_TYPES: Final = f"Supplied AttributeValue has more than one datatypes set, {_ONE_TYPE}"
+
+
+class Checked(Value):
+    """A canonical value with its size, which need not be checked or measured again."""
+
+    __slots__ = ("size",)
+    size: int
+
+
+def kind_of(value: Value) -> str:
+    return next(iter(value))
+
+
+def malformed(found: object, expected: type) -> TableError:
+    """The error for a member of a request that has the wrong JSON type."""
+    if isinstance(found, dict):
+        message = "Start of structure or map found where not expected"
+    elif isinstance(found, list):
+        message = "Start of list found where not expected"
+    elif expected in (dict, list):
+        message = "Unexpected field type"
+    else:
+        token = {str: "STRING", int: "NUMBER", float: "DECIMAL"}.get(type(found)) or str(found).upper()
+        message = f"{token}_VALUE cannot be converted to { {str: 'String', bool: 'Boolean'}.get(expected, 'Integer') }"
+    return TableError("SerializationException", message)
+
+
+def check_name(name: str) -> None:
+    """Raises `TableError`."""
+    if not name:
+        raise invalid_parameter("Empty attribute name").formerly("Empty attribute name")
+    if len(name) > _SHORT_NAME and text_size(name) > ATTRIBUTE_NAME_BYTES_MAX:
+        raise invalid_parameter(f"Attribute name is too large, must be less than {ATTRIBUTE_NAME_BYTES_MAX + 1} bytes")
+
+
+def checked_item(given: dict[str, Any], depth: int = 1) -> Item:
+    """The canonical form of an item or map from a request. Raises `TableError`."""
+    if "" in given:
+        check_name("")
+    item = {}
+    for name, value in given.items():
+        if len(name) > _SHORT_NAME:
+            check_name(name)
+        is_string = type(value) is dict and len(value) == 1 and type(value.get("S")) is str
+        item[name] = value if is_string and depth <= NESTING_MAX else checked(value, depth)
+    return item
+
+
+def checked(given: Any, depth: int = 1) -> Value:
+    """The canonical form of a value from a request. Raises `TableError`."""
+    if type(given) is Checked:
+        return given
+    kind, content = _only_member(given)
+    if depth > NESTING_MAX:
+        raise invalid(TOO_DEEP)
+    if kind in SCALARS:
+        return {kind: _scalar(kind, content)}
+    if kind == "M":
+        return {kind: checked_item(content, depth + 1)}
+    if kind == "L":
+        return {kind: [checked(element, depth + 1) for element in content]}
+    if kind in SETS:
+        return _checked_set(kind, content)
+    if kind == "NULL" and not content:
+        raise invalid_parameter("Null attribute value types must have the value of true")
+    return {kind: content}
+
+
+def checked_in_steps(given: Any, bytes_max: int) -> Divided[Checked]:
+    """`checked` for a large value, whose lists and maps it reuses. It stops as soon as the size exceeds `bytes_max`."""
+    value, size = yield from _in_steps(given, 1, bytes_max)
+    result = Checked(value)
+    result.size = size
+    return result
+
+
+def _in_steps(given: Any, depth: int, bytes_max: int) -> Divided[tuple[Value, int]]:
+    """The canonical value and its size."""
+    kind, content = _only_member(given)
+    if kind in ("L", "M") and depth <= NESTING_MAX:
+        value, size = {kind: content}, 3 + len(content)
+        for count, place in enumerate(range(len(content)) if kind == "L" else content):
+            if size > bytes_max:
+                break
+            if kind == "M":
+                check_name(place)
+                size += text_size(place)
+            content[place], more = yield from _in_steps(content[place], depth + 1, bytes_max - size)
+            size += more
+            if not count % _VALUES_PER_STEP:
+                yield
+    elif kind in SETS and len(content) > _VALUES_PER_STEP and depth <= NESTING_MAX:
+        value, size = yield from _set_in_steps(kind, content, bytes_max)
+    else:
+        value = checked(given, depth)
+        size = value_size(value)
+        if kind in SETS:
+            yield
+    if size > bytes_max:
+        raise invalid(ITEM_TOO_LARGE)
+    return value, size
+
+
+def _set_in_steps(kind: str, given: list[Any], bytes_max: int) -> Divided[tuple[Value, int]]:
+    members: dict[bytes, str] = {}
+    size = 0
+    for count, text in enumerate(given):
+        if type(text) is not str:
+            raise malformed(text, str)
+        member = _scalar(kind[0], text)
+        members[ordered(kind[0], member)] = member
+        if len(members) <= count:
+            raise _duplicates(kind, given[: count + 1])
+        size += _scalar_size(kind[0], member)
+        if size > bytes_max:
+            raise invalid(ITEM_TOO_LARGE)
+        if not count % _VALUES_PER_STEP:
+            yield
+    return {kind: [members[key] for key in sorted(members)]}, size
+
+
+def _only_member(given: Any) -> tuple[str, Any]:
+    if type(given) is dict and len(given) == 1:
+        ((kind, content),) = given.items()
+        if type(content) is _JSON_TYPES.get(kind):
+            return kind, content
+    elif given is not None and type(given) is not dict:
+        raise malformed(given, dict)
+    members = [member for member in (given or {}).items() if member[0] in _JSON_TYPES and member[1] is not None]
+    if not members:
+        raise invalid(f"Supplied AttributeValue is empty, {_ONE_TYPE}")
+    if len(members) > 1:
+        raise invalid(SEVERAL_TYPES)
+    kind, content = members[0]
+    if type(content) is not _JSON_TYPES[kind]:
+        raise malformed(content, _JSON_TYPES[kind])
+    return kind, content
+
+
+def _scalar(kind: str, text: str) -> str:
+    if kind == "S":
+        return text
+    if kind == "N":
+        return canonical(text)
+    if len(text) % 4:
+        message = f"Base64 encoded length is expected a multiple of 4 bytes but found: {len(text)}"
+        raise TableError("SerializationException", message)
+    try:
+        return b2a_base64(a2b_base64(text, strict_mode=True), newline=False).decode()
+    except ValueError:
+        raise TableError("SerializationException", "Invalid Base64 character") from None
+
+
+def _checked_set(kind: str, given: list[Any]) -> Value:
+    if not given:
+        raise invalid_parameter(_EMPTY_SETS[kind])
+    for member in given:
+        if type(member) is not str:
+            raise malformed(member, str)
+    value = set_of(kind, [_scalar(kind[0], member) for member in given])
+    if len(value[kind]) < len(given):
+        raise _duplicates(kind, given)
+    return value
+
+
+def _duplicates(kind: str, given: list[str]) -> TableError:
+    if kind == "NS":
+        message = "Input collection contains duplicates"
+        return invalid_parameter(f"{message}.").formerly(message)
+    distinct: dict[str, None] = {}
+    for member in given:
+        if member in distinct:
+            break
+        distinct[member] = None
+    # The members before the first repeat are shown in their order as a set.
+    members = [f'"{member}"' for member in set_of(kind, distinct)[kind] + given[len(distinct) :]]
+    of_type, separator = ("of type BS", ",") if kind == "BS" else ("", ", ")
+    message = f"{INVALID_PARAMETER}Input collection [%s]{of_type} contains duplicates."
+    return invalid(message % separator.join(members)[:1024]).formerly(message % ", ".join(given)[:1024])
+
+
+def set_of(kind: str, members: Iterable[str]) -> Value:
+    return {kind: sorted(set(members), key=lambda member: ordered(kind[0], member))}
+
+
+def comparable(value: Value) -> bytes:
+    """Bytes that sort like a string, number or binary."""
+    ((kind, text),) = value.items()
+    return ordered(kind, text)
+
+
+def depth_of(value: Value) -> int:
+    children = value["M"].values() if "M" in value else value.get("L", ())
+    return 1 + max(map(depth_of, children), default=0)
+
+
+def text_size(text: str) -> int:
+    return len(text) if text.isascii() else len(text.encode())
+
+
+def item_size(item: Item | None) -> int:
+    """The size in bytes by which DynamoDB limits and bills."""
+    size = 0
+    for name, value in item.items() if item else ():
+        text = value.get("S")
+        size += text_size(name) + value_size(value) if text is None else text_size(name + text)
+    return size
+
+
+def value_size(value: Value) -> int:
+    if type(value) is Checked:
+        return value.size
+    if "N" in value:
+        return size_of_number(value["N"])
+    ((kind, content),) = value.items()
+    if kind in SCALARS:
+        return _scalar_size(kind, content)
+    if kind == "M":
+        return 3 + len(content) + item_size(content)
+    if kind == "L":
+        return 3 + len(content) + sum(map(value_size, content))
+    return sum([_scalar_size(kind[0], member) for member in content]) if kind in SETS else 1
+
+
+def _scalar_size(kind: str, text: str) -> int:
+    if kind == "S":
+        return text_size(text)
+    return size_of_number(text) if kind == "N" else len(text) // 4 * 3 - text[-2:].count("=")

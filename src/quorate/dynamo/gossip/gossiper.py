@@ -1,0 +1,133 @@
+"""Gossip between nodes: once a second with one random other member (`dynamo.gossip.gossip`; SOSP 2007, §4.8.1).
+
+What this node says of itself is put together here: the ring it goes by, the plan it is filled for, its addresses, its
+program. The generation, which makes it outrank what an earlier incarnation said, is persisted before the first round.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import StorageError
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Space
+from quorate.base.ranges import CLOCKS_APART_MAX_MS
+from quorate.dynamo.gossip.gossip import (
+    ROUND_INTERVAL_MS,
+    Gossip,
+    GossipMessage,
+    GossipSyn,
+    MemberFacts,
+    RingRank,
+    next_generation,
+)
+from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.view import ClusterView
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.peers.clocks import Clocks
+from quorate.node.transactions.emptied_note import EmptiedNote
+from quorate.storage.documents import load_whole, sealed
+
+log = logging.getLogger(__name__)
+
+GENERATION_KEY: Final = b"gossip_generation"
+NOTHING_FILLED: Final[RingRank] = (0, 0)
+
+
+class GossipRounds:
+    """This node's conversations, and what it knows of the others by them."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        view: ClusterView,
+        clocks: Clocks,
+        rings: RingKeeper,
+        filling: Filling,
+        emptied: EmptiedNote,
+        own: Member,
+        software: str,
+    ) -> None:
+        self._ports = ports
+        self._view = view
+        self._clocks = clocks
+        self._rings = rings
+        self._filling = filling
+        self._emptied = emptied
+        self._own = own
+        self._software = software
+        self.filled: RingRank = NOTHING_FILLED
+        """The ring that began the plan for which this node holds all that it is to own."""
+        self._gossip = Gossip(ports.number, own.id, self._next_generation(), self._facts())
+        self.on_ring()
+
+    def start(self) -> None:
+        self._ports.scheduler.call_later(ROUND_INTERVAL_MS * self._ports.rng.random(), self._round)
+
+    def on_ring(self) -> None:
+        """This node goes by another ring, or is filled: spread it with the next conversation."""
+        ring = self._view.ring
+        rank = self._rings.chain.confirmed.position
+        self._gossip.set_ring(rank, {member.number: member.id for member in ring.members})
+        self._gossip.announce(self._facts())
+
+    def on_gossip(self, member: int, message: GossipMessage) -> None:
+        """Raises `PeerError`."""
+        if isinstance(message, GossipSyn):
+            self._clocks.on_time(member, message.wall_ms)
+        heard = self._gossip.receive(message, self._ports.clock.wall_ms() + CLOCKS_APART_MAX_MS)
+        if heard.answer is not None:
+            self._ports.transport.send(member, heard.answer)
+        if heard.ring_newer:
+            self._rings.ask(member, message.ring[1])
+        if heard.refuted:
+            self._persist(self._gossip.own.generation)
+        if heard.ignored:
+            self._ports.count("gossip_states_ignored", heard.ignored)
+
+    def facts_of(self, member: int) -> MemberFacts | None:
+        """What a member said of itself last, as far as this node has heard."""
+        if member == self._ports.number:
+            return self._facts()
+        state = self._gossip.state(member)
+        return None if state is None else state.facts
+
+    def _facts(self) -> MemberFacts:
+        own = self._own
+        return MemberFacts(
+            confirmed=self._rings.chain.confirmed.position,
+            filled=self.filled,
+            leaving=False,
+            peer_address=own.peer_address,
+            client_address=own.client_address,
+            http_address=own.http_address,
+            software=self._software,
+            lacks_writes=self._filling.lacks_writes() or bool(self._emptied.notice),
+        )
+
+    def _round(self) -> None:
+        self._ports.scheduler.call_later(ROUND_INTERVAL_MS, self._round)
+        self._gossip.announce(self._facts())
+        connected = self._ports.transport.connected
+        begun = self._gossip.round(
+            self._ports.rng, [other for other in self._view.other_numbers if not connected(other)]
+        )
+        if begun is not None:
+            self._ports.transport.send(begun[0], replace(begun[1], wall_ms=self._ports.clock.wall_ms()))
+
+    def _next_generation(self) -> int:
+        raw = load_whole(self._ports.engine, GENERATION_KEY)  # Damaged, it counts as unknown: the clock makes it rise.
+        previous = 0 if raw is None else int.from_bytes(raw, "big")
+        generation = next_generation(previous, self._ports.clock.wall_ms())
+        self._persist(generation)
+        return generation
+
+    def _persist(self, generation: int) -> None:
+        try:
+            self._ports.engine.write([(Space.META, GENERATION_KEY, sealed(generation.to_bytes(8, "big")))])
+        except StorageError as error:
+            log.error("the generation could not be noted: %s", error)

@@ -1,0 +1,101 @@
+"""Watching peers and oneself: probes to peers that have fallen silent or are far away, and the node's own stalls.
+
+A node that stood still (a long pause of its loop, a machine that slept) sees every request time out. It has to notice
+that before it blames others (SOSP 2007, §4.8.3 leaves this out; every store has met it).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import ClassVar
+
+from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.failure_detector import TICK_INTERVAL_MS
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.quorum.load import Load
+from quorate.node.messages import Probe, ProbeReply
+
+STALL_MS = 150.0
+"""A tick that comes later than this was a stall of this node."""
+
+PROBE_TIMEOUT_MS = 1_000.0
+
+
+class _ProbeOperation:
+    """One probe on its way. An answer clears the suspicion.
+
+    Silence is held against a peer that is not suspected yet: reads avoid one that is silent or slow, so that without
+    probes nothing more would be learned of it by a node that serves reads alone.
+    """
+
+    __slots__ = ("_member", "_peers", "_ports", "_requests", "_sent_ms", "id")
+
+    reply_kinds: ClassVar[tuple[type, ...]] = (ProbeReply,)
+
+    def __init__(self, ports: Ports, peers: Peers, member: int) -> None:
+        self._ports = ports
+        self._peers = peers
+        self._member = member
+        self._sent_ms = ports.clock.monotonic_ms()
+        self.id = peers.requests.open(self, ports.options.retry_ms + peers.patience_ms((member,)))
+
+    def on_reply(self, member: int, message: ProbeReply) -> None:
+        if member != self._member:
+            return
+        self._peers.requests.close(self.id)
+        self._peers.detector.on_answer(member, self._ports.clock.monotonic_ms() - self._sent_ms)
+
+    def on_disconnected(self, member: int) -> None:
+        pass
+
+    def owed(self) -> Iterable[tuple[int, float]]:
+        return ((self._member, self._sent_ms),)
+
+    def on_silent(self, member: int) -> None:
+        pass
+
+    def on_time(self) -> None:
+        now_ms = self._ports.clock.monotonic_ms()
+        waited_ms = now_ms - self._sent_ms
+        if waited_ms >= PROBE_TIMEOUT_MS:
+            self._peers.requests.close(self.id)
+            return
+        if self._member not in self._peers.detector.suspects:
+            self._peers.detector.on_timeout(self._member, waited_ms, now_ms)
+        self._peers.requests.remind(self.id, PROBE_TIMEOUT_MS - waited_ms)
+
+
+class Health:
+    """The node's pulse."""
+
+    def __init__(self, ports: Ports, peers: Peers, load: Load, on_recovered: Callable[[int], None]) -> None:
+        self._ports = ports
+        self._peers = peers
+        self._load = load
+        self._on_recovered = on_recovered
+        self._suspected: dict[int, bool] = {}
+        self._due_ms = 0.0
+        self.lag_ms = 0.0
+
+    def start(self) -> None:
+        self._due_ms = self._ports.clock.monotonic_ms() + TICK_INTERVAL_MS
+        self._ports.scheduler.call_later(TICK_INTERVAL_MS, self._tick)
+
+    def _tick(self) -> None:
+        now_ms = self._ports.clock.monotonic_ms()
+        self.lag_ms = now_ms - self._due_ms
+        self._due_ms = now_ms + TICK_INTERVAL_MS
+        self._ports.scheduler.call_later(TICK_INTERVAL_MS, self._tick)
+        if self.lag_ms > STALL_MS:
+            self._peers.on_stall(now_ms)
+        self._peers.detector.tick(now_ms)
+        self._load.tick()
+        for member in self._peers.detector.due_probes(now_ms):
+            if self._ports.transport.connected(member):
+                self._ports.count("probes")
+                self._ports.transport.send(member, Probe(_ProbeOperation(self._ports, self._peers, member).id))
+        suspected = dict(self._peers.detector.suspects)
+        for member in self._suspected:
+            if member not in suspected and self._ports.transport.connected(member):
+                self._on_recovered(member)
+        self._suspected = suspected

@@ -1,0 +1,114 @@
+"""What this node is busy with, how its clients fare, and so how much more it takes on."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from quorate.base.admission.background import BackgroundAdmission
+from quorate.base.admission.budget import TokenBudget
+from quorate.base.admission.client_memory import ClientMemory
+from quorate.base.admission.concurrency import TARGET_MS, ConcurrencyLimit
+from quorate.base.admission.read_latency import LatencyQuantile
+from quorate.base.admission.transfers import Transfers
+from quorate.base.measures import Measures
+from quorate.base.node_ports import Ports
+from quorate.base.traffic import Traffic
+from quorate.dynamo.gossip.peers import Peers
+from quorate.node.store import Failure
+
+HEDGE_FRACTION: Final = 0.05
+RETRY_FRACTION: Final = 0.05
+"""Extra requests of both kinds together stay below a tenth of the real ones."""
+
+ROUNDS: Final = 2
+"""Requests may take so many round trips, one after the other."""
+OBSERVED_UNDER_LOAD: Final = 8
+REQUESTS_PER_TICK: Final = 100
+"""Requests in a tick of `peers.health` above which not all of them are observed."""
+
+
+class Load:
+    """Of one node."""
+
+    __slots__ = (
+        "_made_before",
+        "_peers",
+        "background",
+        "concurrency",
+        "hedges",
+        "in_flight",
+        "in_flight_bytes",
+        "measures",
+        "memory",
+        "observed_every",
+        "read_latency",
+        "requests_made",
+        "retries",
+        "traffic",
+        "transfers",
+    )
+
+    def __init__(self, ports: Ports, peers: Peers) -> None:
+        now_ms = ports.clock.monotonic_ms()
+        self._peers = peers
+        self.in_flight = 0
+        """Clients' requests that have not been answered yet."""
+        self.in_flight_bytes = 0
+        self.requests_made = self._made_before = 0
+        self.observed_every = 1
+        """One request in so many is observed (see `request_outcomes`)."""
+        self.measures = Measures(now_ms)
+        self.traffic = Traffic(now_ms)
+        self.memory = ClientMemory(ports.clock, ports.options.clients_held_bytes_max)
+        self.concurrency = ConcurrencyLimit(ports.options.in_flight_requests_max, now_ms)
+        self.background = BackgroundAdmission(now_ms)
+        self.transfers = Transfers(ports)
+        self.hedges = TokenBudget(HEDGE_FRACTION, 50.0)
+        self.retries = TokenBudget(RETRY_FRACTION, 100.0)
+        self.read_latency = LatencyQuantile(10.0)
+
+    def observation_weight(self, read: bool) -> int:
+        """Count a request that this node coordinates: for how many requests it stands if it is observed, else 0."""
+        self.requests_made += 1
+        every = self.observed_every
+        if every > 1 and self.requests_made % every:
+            return 0
+        if read:
+            self.hedges.earn(every)
+        self.retries.earn(every)
+        return every
+
+    def on_answered(self, latency_ms: float, now_ms: float, awaited: Sequence[int]) -> None:
+        """A client's request was answered after `latency_ms`: what overload and background work are judged by.
+
+        A request that was late while it waited for one of few suspects says nothing about this node. If most peers
+        are suspects, it is this node that is slow, or cut off. Nor does the way to the member that answered last.
+        """
+        distant = self._peers.detector.distant
+        if distant and latency_ms > TARGET_MS:
+            latency_ms = max(0.0, latency_ms - ROUNDS * distant.get(self._peers.dispatch.replier, 0.0))
+        self.background.on_foreground(latency_ms, now_ms)
+        suspects = self._peers.detector.suspects
+        if suspects and latency_ms > TARGET_MS and 2 * len(suspects) <= self._peers.count:
+            for member in awaited:
+                if member in suspects:
+                    return
+        self.concurrency.on_done(latency_ms, now_ms, self.in_flight + 1)
+
+    def tick(self) -> None:
+        """Choose how many requests are observed until the next tick."""
+        busy = self.requests_made - self._made_before > REQUESTS_PER_TICK
+        self.transfers.share.has_clients = self.requests_made > self._made_before
+        self._made_before = self.requests_made
+        self.observed_every = OBSERVED_UNDER_LOAD if busy else 1
+
+    def get_failed(self, failure: Failure) -> Failure:
+        """Count a get that this node answers with `failure`; returns that."""
+        self.measures.gets[failure.kind] += 1
+        return failure
+
+    def put_failed(self, failure: Failure) -> Failure:
+        """Count a put that this node answers with `failure`; returns that."""
+        self.measures.puts[failure.kind] += 1
+        return failure

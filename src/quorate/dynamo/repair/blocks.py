@@ -1,0 +1,109 @@
+"""Stores a block of records from another node, with one look-up, one batch and one fsync.
+
+A plain record whose key is absent here needs no merge, and is stored as it came. It bypasses the cache, which holds no
+absent keys. All other records go through `Storage.merge`, a few in each step: those whose key exists, registers,
+collections, and every record while a bucket has an index.
+
+Invariant: nothing else runs between the look-up and the writes that rely on it, so no client's write is overwritten.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+
+from quorate.base.errors import PeerError, StorageError
+from quorate.base.limits import EXCHANGE_RECORDS_MAX
+from quorate.base.steps import Wait
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.record import record_of_peer
+from quorate.dynamo.versions.storage import Storage
+from quorate.storage.commit_queue import no_waiter
+from quorate.storage.envelope import digest_of, pack
+
+log = logging.getLogger(__name__)
+
+Block = Sequence[tuple[bytes, bytes]]
+"""(storage key, body)"""
+
+
+class BlockMerge:
+    """One block on its way into the store."""
+
+    def __init__(self, view: ClusterView, storage: Storage, block: Block) -> None:
+        self._view = view
+        self._storage = storage
+        self._block = block
+        self._synced = False
+        self.stored = 0
+        """Records that are as durable as their bucket demands."""
+        self.unreadable = 0
+        """Records that no later attempt can store."""
+        self.not_new: list[int] = []
+        """The places of the records whose keys existed here, or belong to a dropped bucket generation."""
+
+    async def run(self, step: Callable[[], Awaitable[None]]) -> None:
+        """`await step()` precedes each piece of work, and may raise to end it."""
+        await step()
+        others = self._store_new()
+        count = len(self._block) - len(others)
+        for first in range(0, len(others), EXCHANGE_RECORDS_MAX):
+            if first:
+                self._storage.commits.flush()
+                await step()
+            count += sum(self._merge(*self._block[place]) for place in others[first : first + EXCHANGE_RECORDS_MAX])
+        if await Wait(self._commit):
+            self.stored = count
+
+    def _store_new(self) -> list[int]:
+        """Queue the records that need no merge; returns the places of the others."""
+        commits, trees, note = self._storage.commits, self._storage.trees, self._storage.records.recent.note_merged
+        keys = [key for key, _ in self._block]
+        try:
+            held = self._held(keys)
+        except StorageError:  # One key that cannot be read must not hold up the others.
+            self.not_new = list(range(len(keys)))
+            return self.not_new
+        may_skip_merge = commits.derive is None and len(set(keys)) == len(keys)
+        others: list[int] = []
+        prefix, is_plain, is_dropped = b"", False, False
+        for place, (key, body) in enumerate(self._block):
+            if not (prefix and key.startswith(prefix)):
+                prefix, bucket, is_dropped = key[: 3 + key[2]], self._view.bucket_of(key), self._view.discards(key)
+                is_plain = may_skip_merge and not bucket.serialised
+                self._synced = self._synced or bucket.synced
+            if held[place] is not None or is_dropped:
+                self.not_new.append(place)
+                others.append(place)
+                continue
+            try:
+                record = record_of_peer(body) if is_plain else None
+            except PeerError:
+                record = None  # The merge reports it.
+            if record is None or record.cells:
+                others.append(place)
+                continue
+            note(key, {}, record)
+            digest = digest_of(key, body)
+            trees.update(key, digest)
+            commits.put(key, pack(digest, 0, body), False, no_waiter, None)
+        return others
+
+    def _held(self, keys: list[bytes]) -> list[bytes | None]:
+        return self._storage.commits.get_many(keys)
+
+    def _merge(self, key: bytes, body: bytes) -> bool:
+        bucket = self._view.bucket_of(key)
+        self._synced = self._synced or bucket.synced or (bucket.serialised and self._storage.registers.syncs_copy(body))
+        try:
+            self._storage.merge(key, body, bucket, no_waiter, None)
+        except (PeerError, StorageError) as error:
+            self.unreadable += isinstance(error, PeerError)
+            log.error("a record of a peer could not be merged (key %r): %s", key, error)
+            return False
+        return True
+
+    def _commit(self, resume: Callable[[bool], None]) -> None:
+        """One wait covers all earlier batches too: after a failed batch, no later one succeeds."""
+        self._storage.commits.wait(self._synced, lambda argument, durable: resume(durable), None)
+        self._storage.commits.flush()  # Now, so that it counts as part of this step.

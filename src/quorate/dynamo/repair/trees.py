@@ -1,0 +1,439 @@
+"""The hash trees of this node: kept exact on every write, saved by a clean stop, made anew when that is needed.
+
+`update` is called with every record that is written or removed. A partition whose tree is not known to be exact (after
+an unclean stop, after damage, after a bucket's n has changed) is not *ready*: its trees are emptied and filled again by
+a walk over its records, in bounded steps admitted as background work. What is written meanwhile goes into the trees if
+the walk has passed its key, and is left to the walk if it has not.
+
+A damaged record counts as absent. Where it is found out, its digest is in the tree and cannot be known any more, so the
+partition is rebuilt; and until something is written over the record, this node remembers that the tree does not hold
+it. The memory is bounded: a record forgotten and found again only costs one more rebuild.
+
+When a plan changes the n of buckets, or has done so, their records belong into other trees (`buckets_changed`). Whole
+forests are renamed or added to each other, which reads nothing; the records of single buckets are *moved*, partition by
+partition, and only partitions that hold some are not ready meanwhile. So an empty bucket changes at once, whatever else
+there is.
+
+Invariants: a tree that is ready equals what a scan would give, this turn's queued writes included and damaged records
+excluded; a tree is never saved unless it is ready, and never loaded after anything was written without it.
+Rejected: a rebuild on the side while the old tree stays in use (an inexact tree sends peers looking for differences
+that do not exist, again and again); flushing the queued writes before each step (it calls back whoever waits, in the
+middle of something else; the step looks into the queue instead).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from itertools import islice
+from typing import Any, Final
+
+from quorate.base.admission.background import BackgroundAdmission
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.keyspace import bucket_name, bucket_prefixes, is_storage_key, prefix_end
+from quorate.base.limits import DAMAGED_KEYS_MAX, MIB, SCAN_RECORDS_PER_OPERATION
+from quorate.base.ports import Clock, Engine, Scheduler, Space
+from quorate.dynamo.repair.merkle import Forest, HashTree, Update, leaves_per_partition
+from quorate.dynamo.repair.tree_documents import Shape, load_trees, remove_trees, save_trees
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.joint import Scheme
+from quorate.dynamo.ring.view import ClusterView
+from quorate.storage.commit_queue import CommitQueue
+from quorate.storage.envelope import unpack
+
+log: Final = logging.getLogger(__name__)
+
+TOKENS_PER_STEP_MAX: Final = 4
+STEP_BYTES_MAX: Final = 4 * MIB
+"""A step of the rebuild ends above this, after at least one record."""
+STEP_PARTITIONS_MAX: Final = 16
+MOVED_BUCKETS_MAX: Final = 64
+MOVED_RECORDS_MAX: Final = 1_000
+"""Of one partition: what has more is made anew, which is done in smaller steps."""
+FENCED_RETRY_MS: Final = 1_000.0
+
+
+class Trees:
+    """One `Forest` for each scheme that some bucket has."""
+
+    __slots__ = (
+        "_background",
+        "_clock",
+        "_commits",
+        "_costly",
+        "_count",
+        "_damaged",
+        "_default",
+        "_default_scheme",
+        "_engine",
+        "_fenced",
+        "_forests",
+        "_forget",
+        "_moved",
+        "_moving",
+        "_scheduler",
+        "_special",
+        "_unhashed",
+        "_view",
+        "_walking",
+        "leaf_count",
+        "partitions",
+        "update",
+    )
+
+    def __init__(
+        self,
+        *,
+        engine: Engine,
+        commits: CommitQueue,
+        view: ClusterView,
+        background: BackgroundAdmission,
+        clock: Clock,
+        scheduler: Scheduler,
+        fenced: Callable[[], Any],
+        forget: Callable[[bytes], None],
+        count: Callable[[str], None],
+    ) -> None:
+        """`fenced()` is true while this node's disk has failed; `forget(key)` drops a record from the cache."""
+        self._engine = engine
+        self._commits = commits
+        self._view = view
+        self._background = background
+        self._clock = clock
+        self._scheduler = scheduler
+        self._fenced = fenced
+        self._forget = forget
+        self._count = count
+        self.partitions = view.ring.partitions
+        self.leaf_count = leaves_per_partition(self.partitions)
+        self._unhashed: dict[int, bytes] = dict.fromkeys(range(self.partitions), b"")
+        """Partition → up to which storage key the walk has come, in the order in which they are walked."""
+        self._damaged: dict[bytes, None] = {}
+        """Storage keys of damaged records that no tree holds any more, the oldest find first."""
+        self._walking = False
+        self._costly = True
+        """Did the last step find records? One that finds none needs no admission."""
+        self._moving: dict[int, None] = {}
+        """Partitions in which the records of buckets have yet to be moved to other trees."""
+        self._moved: dict[bytes, Scheme] = {}
+        """Those buckets → in which trees their records are there."""
+        self._default_scheme, self._special = self._schemes()
+        """The scheme of most buckets, and of those that have another one."""
+        self._forests: dict[Scheme, Forest] = {}
+        self.update: Update
+        """update(key, delta): a record has changed; `delta` = old digest XOR new digest (0: none, or a damaged one)."""
+        self._take_shape({})
+
+    # --- what the trees say ---
+
+    def ready(self, partition: int, n: int) -> bool:
+        """Is the tree exact now?"""
+        resting = partition not in self._unhashed and partition not in self._moving
+        return resting and n in self._forests and not self._fenced()
+
+    def tree(self, partition: int, n: int) -> HashTree:
+        """A copy of the tree as it is now. Only if it is `ready`."""
+        assert self.ready(partition, n), "asked for a tree that is not ready"
+        return self._forests[n].tree(partition)
+
+    def root(self, partition: int, n: int) -> int:
+        """The root of `tree(partition, n)`, at once. Only if it is `ready`."""
+        assert self.ready(partition, n), "asked for the root of a tree that is not ready"
+        return self._forests[n].roots[partition]
+
+    def empty(self) -> bool:
+        """Is it certain that there is no record at all?"""
+        return (
+            not self._unhashed and not self._moving and not any(any(forest.roots) for forest in self._forests.values())
+        )
+
+    def schemes(self) -> list[Scheme]:
+        """Every scheme that some bucket has, that of the defaults first."""
+        return list(self._forests)
+
+    def scheme_of(self, key: bytes) -> Scheme:
+        """The scheme of the bucket of a storage key."""
+        return self._special.get(bucket_name(key[3 : 3 + key[2]]), self._default_scheme)
+
+    def counts_as_absent(self, key: bytes) -> bool:
+        """Is the record under `key` known to be damaged, and in no tree?"""
+        return key in self._damaged
+
+    def damaged_keys(self) -> list[bytes]:
+        """Storage keys of the records that are known to be damaged, and in no tree."""
+        return list(self._damaged)
+
+    def holds_nothing(self, partition: int, scheme: Scheme) -> bool:
+        """Is it certain that there is no record in it, of the buckets of this scheme?"""
+        return partition not in self._unhashed and self._forests[scheme].empty(partition)
+
+    def report(self) -> dict[str, Any]:
+        """For people."""
+        return {
+            "partitions": self.partitions,
+            "ready": 0 if self._fenced() else self.partitions - len({**self._unhashed, **self._moving}),
+            "damaged_records": len(self._damaged),
+        }
+
+    # --- making them exact ---
+
+    def start(self) -> None:
+        """Load what a clean stop has saved, and remove it from the disk before anything else is written.
+
+        What cannot be loaded is rebuilt in the background. Raises `StorageError`; then nothing may be written.
+        """
+        report = self._engine.report
+        unhashed: list[int] | None = None
+        if report.fresh:
+            unhashed = []
+        elif report.clean:
+            unhashed = load_trees(self._engine, self._shape(), self._forests)
+        remove_trees(self._engine)
+        if unhashed is None:
+            self.rebuild_all()
+            return
+        self._unhashed = dict.fromkeys(unhashed, b"")
+        self._choose_update()
+        self._walk_soon()
+
+    def save(self) -> None:
+        """Write the trees at a clean stop. Nothing may be written after it."""
+        if self._fenced() or self._commits.failed or self._commits.queued_between(b"", b"\xff\xff"):
+            log.info("the hash trees are not saved; the next start rebuilds them")
+            return
+        # Which damaged records the trees lack is not saved; what the next start finds of them may be whole again.
+        damaged = dict.fromkeys(key[0] << 8 | key[1] for key in self._damaged)
+        try:
+            save_trees(self._engine, self._shape(), self._forests, list({**self._unhashed, **self._moving, **damaged}))
+        except StorageError as error:
+            log.warning("cannot save the hash trees; the next start rebuilds them: %s", error)
+            return
+        self.update = _refuse
+
+    def rebuild(self, partition: int) -> None:
+        """Make the trees of a partition anew from its records, in the background."""
+        self._discard(partition)
+        self._choose_update()
+        self._walk_soon()
+
+    def rebuild_all(self) -> None:
+        for partition in range(self.partitions):
+            self._discard(partition)
+        self._choose_update()
+        self._walk_soon()
+
+    def found_damaged(self, key: bytes) -> bool:
+        """The record under `key` turned out to be damaged; false if that was known."""
+        if key in self._damaged:
+            return False
+        self._remember_damaged(key)
+        partition = key[0] << 8 | key[1]
+        walked = self._unhashed.get(partition)
+        if walked is None or key <= walked:
+            self._discard(partition)
+            self._walk_soon()
+        self._choose_update()
+        return True
+
+    def found_whole(self, key: bytes) -> None:
+        """A record that was read as damaged can be read after all: the disk or the way from it is to be mistrusted."""
+        del self._damaged[key]
+        partition = key[0] << 8 | key[1]
+        walked = self._unhashed.get(partition)
+        if walked is None or key <= walked:
+            self._discard(partition)
+            self._walk_soon()
+        self._choose_update()
+
+    def buckets_changed(self) -> None:
+        """The buckets' properties have changed: if the scheme of one has, its records belong into another tree."""
+        default, special = self._schemes()
+        if (default, special) == (self._default_scheme, self._special):
+            return
+        unfinished = [*self._unhashed, *self._moving]
+        former_default, former = self._default_scheme, self._special
+        self._default_scheme, self._special = default, special
+        heirs = {former_default: default}
+        for bucket, scheme in former.items():
+            heirs.setdefault(scheme, special.get(bucket, default))
+        self._take_shape(heirs)
+        self._moved = {}
+        for bucket in {**former, **special}:
+            holder = heirs[former.get(bucket, former_default)]
+            if holder != special.get(bucket, default):
+                self._moved[bucket] = holder
+        holders = dict.fromkeys(self._moved.values())
+        held = [
+            partition
+            for partition in range(self.partitions)
+            if not all(self._forests[scheme].empty(partition) for scheme in holders)
+        ]
+        self._moving = dict.fromkeys(held)
+        for partition in unfinished if len(self._moved) <= MOVED_BUCKETS_MAX else [*unfinished, *held]:
+            self._discard(partition)
+        self._choose_update()
+        self._walk_soon()
+
+    # --- inside ---
+
+    def _shape(self) -> Shape:
+        return Shape(self.partitions, self.leaf_count, self._default_scheme, self._special)
+
+    def _schemes(self) -> tuple[Scheme, dict[bytes, Scheme]]:
+        """That of most buckets, and of those that have another one."""
+        default = self._view.bucket(DEFAULTS).scheme
+        named = self._view.named()
+        return default, {bucket: named[bucket].scheme for bucket in sorted(named) if named[bucket].scheme != default}
+
+    def _take_shape(self, heirs: dict[Scheme, Scheme]) -> None:
+        """One forest for each scheme. Those that are there go on as the one that `heirs` says."""
+        before, self._forests = self._forests, {}
+        for scheme in [self._default_scheme, *sorted(set(self._special.values()))]:
+            found: Forest | None = None
+            for former, heir in heirs.items():
+                if heir == scheme:
+                    if found is None:
+                        found = before[former]
+                    else:
+                        found.absorb(before[former])
+            self._forests[scheme] = found or Forest(self.partitions, self.leaf_count)
+        self._default = self._forests[self._default_scheme]
+        self._choose_update()
+
+    def _choose_update(self) -> None:
+        """In the usual case a write costs no more than its two places in the arrays."""
+        usual = not (self._special or self._unhashed or self._moving or self._damaged)
+        self.update = self._default.update if usual else self._update_with_care
+
+    def _update_with_care(self, key: bytes, delta: int) -> None:
+        if self._damaged and key in self._damaged:
+            del self._damaged[key]
+            self._choose_update()
+        partition = key[0] << 8 | key[1]
+        walked = self._unhashed.get(partition)
+        if walked is None or key <= walked:
+            scheme = self.scheme_of(key)
+            if partition in self._moving:
+                scheme = self._moved.get(bucket_name(key[3 : 3 + key[2]]), scheme)
+            self._forests[scheme].update(key, delta)
+
+    def _remember_damaged(self, key: bytes) -> None:
+        self._damaged[key] = None
+        if len(self._damaged) > DAMAGED_KEYS_MAX:
+            del self._damaged[next(iter(self._damaged))]
+
+    def _discard(self, partition: int) -> None:
+        """Empty the trees of a partition, for the walk to fill them from its beginning."""
+        for forest in self._forests.values():
+            forest.clear(partition)
+        self._moving.pop(partition, None)
+        self._unhashed[partition] = b""
+
+    # --- the walk ---
+
+    def _walk_soon(self) -> None:
+        if (self._unhashed or self._moving) and not self._walking:
+            self._walking = True
+            self._scheduler.call_soon(self._walk)
+
+    def _walk(self) -> None:
+        """One step: as many records as are admitted, of one partition or of several small ones."""
+        if self._fenced():
+            self._scheduler.call_later(FENCED_RETRY_MS, self._walk)
+            return
+        granted = TOKENS_PER_STEP_MAX
+        if self._costly:
+            granted = self._background.take(TOKENS_PER_STEP_MAX, self._clock.monotonic_ms())
+        if granted == 0:
+            self._scheduler.call_later(self._background.delay_ms(), self._walk)
+            return
+        left = limit = granted * SCAN_RECORDS_PER_OPERATION
+        try:
+            for partition in list(islice(self._moving, STEP_PARTITIONS_MAX)):
+                left -= self._move(partition)
+                if left <= 0:
+                    break
+            for partition in list(islice(self._unhashed, STEP_PARTITIONS_MAX)):
+                if left <= 0:
+                    break
+                left -= self._walk_on(partition, left)
+        except StorageError as error:
+            log.error("cannot rebuild the hash trees: %s", error)
+            self._scheduler.call_later(FENCED_RETRY_MS, self._walk)
+            return
+        self._costly = left < limit
+        self._choose_update()
+        self._walking = False
+        self._walk_soon()
+
+    def _walk_on(self, partition: int, limit: int) -> int:
+        """Take in up to `limit` more records of a partition; returns how many there were, `limit` if more follow."""
+        walked = self._unhashed[partition]
+        begin = walked + b"\x00" if walked else partition.to_bytes(2, "big")
+        digests, last = self._digests(begin, (partition + 1).to_bytes(2, "big"), limit)
+        for key, digest in digests.items():
+            if digest:
+                self._forests[self.scheme_of(key)].update(key, digest)
+        if last:
+            self._unhashed[partition] = last
+            return limit
+        del self._unhashed[partition]
+        return len(digests)
+
+    def _move(self, partition: int) -> int:
+        """Take the records of the moved buckets out of the trees that hold them, and into those where they belong."""
+        count = 0
+        moved = {one: holder for bucket, holder in self._moved.items() for one in bucket_prefixes(partition, bucket)}
+        for prefix, holder in moved.items():
+            damaged = self._holds_damaged(prefix)
+            digests, last = self._digests(prefix, prefix_end(prefix), MOVED_RECORDS_MAX)
+            count += len(digests)
+            if last or damaged or self._holds_damaged(prefix):
+                # Too much at once, or the tree holds what cannot be read any more, or lacks what can be read again.
+                self._discard(partition)
+                return count
+            for key, digest in digests.items():
+                self._forests[holder].update(key, digest)
+                self._forests[self.scheme_of(key)].update(key, digest)
+        del self._moving[partition]
+        return count
+
+    def _holds_damaged(self, prefix: bytes) -> bool:
+        return any(key.startswith(prefix) for key in self._damaged)
+
+    def _digests(self, begin: bytes, end: bytes, limit: int) -> tuple[dict[bytes, int], bytes]:
+        """(storage key → digest of what is under it, the last key looked at or empty if that was the end)."""
+        digests: dict[bytes, int] = {}
+        size_bytes = 0
+        last = b""
+        upto = end
+        for key, stored in self._engine.scan(Space.DATA, begin, end):
+            if len(digests) >= limit or size_bytes >= STEP_BYTES_MAX:
+                upto = last + b"\x00"
+                break
+            # What an earlier release took for a key is in no tree; the sweep reports it.
+            digests[key] = self._digest(key, stored) if is_storage_key(key, self.partitions) else 0
+            size_bytes += len(stored)
+            last = key
+        # What this turn has queued is not in the engine yet, and is what the record is now.
+        for key, queued in self._commits.queued_between(begin, upto):
+            digests[key] = self._digest(key, queued) if queued is not None else 0
+        return digests, last if upto != end else b""
+
+    def _digest(self, key: bytes, stored: bytes) -> int:
+        """The digest of a record that the walk meets, 0 if it is damaged."""
+        try:
+            digest: int = unpack(key, stored)[0]
+        except DamagedRecord as error:
+            if key not in self._damaged:
+                self._count("records_damaged")
+                log.error("%s", error)
+            self._remember_damaged(key)
+            self._forget(key)
+            return 0
+        self._damaged.pop(key, None)
+        return digest
+
+
+def _refuse(key: bytes, delta: int) -> None:
+    raise AssertionError("nothing is written after the hash trees were saved")

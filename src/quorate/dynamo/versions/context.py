@@ -1,0 +1,140 @@
+"""Context tokens: what a client hands back with a put, to say what it has seen.
+
+base64url without padding of: version (1 byte) ‖ msgpack of the `Context` ‖ xxh32 of both (4 bytes). The empty context
+is the empty token. (A get of an absent key gives one that names the key and is not empty, since some HTTP clients drop
+empty headers, and a put without a context replaces everything.) Opaque to clients and safe in URLs, headers and shells;
+the checksum is there for truncated and mixed-up tokens and does not authenticate, for a client that may write a key may
+also overwrite it.
+
+Invariants: a token is bounded before anything is decoded; every context that `encode_context` makes, `decode_context`
+accepts; a decoded context is within the ranges of its type. A clock
+with too many entries for a token loses its oldest epochs: a put with it then sees less than its writer did, which may
+leave a sibling and cannot lose a write. The same holds for the actors of `Context.shown` and the operation ids that do
+not fit.
+
+Rejected: naming the context by a digest and keeping it on the node, because any node must accept any context, also
+after a restart. Refusing to encode a large clock, because its key could not be read any more.
+"""
+
+from __future__ import annotations
+
+from binascii import a2b_base64, b2a_base64
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+from xxhash import xxh32_digest
+
+from quorate.base.errors import CallerError
+from quorate.base.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX, ENDED_MAX
+from quorate.compat.format_1.events import is_format_1, renumbered_context
+from quorate.dynamo.versions.actor import epoch_of
+from quorate.dynamo.versions.dotted_version_vectors import without_unread_strings
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, in_order
+from quorate.dynamo.versions.record_types import PARTIAL, Mark
+from quorate.node.retries.retention import SHORT_LIST_MAX
+
+_VERSION: Final = b"\x01"
+_CHECK_BYTES: Final = 4
+_ROOMY_ENTRIES_MAX: Final = 300
+"""A larger clock may leave no room for `Context.operations`."""
+_TO_URL: Final = bytes.maketrans(b"+/", b"-_")
+_FROM_URL: Final = bytes.maketrans(b"-_+/=", b"+/!!!")
+
+_base64: Final = b2a_base64
+_checksum: Final = xxh32_digest
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(Context).decode
+
+_ADVICE: Final = "hand back, unchanged, the context of a get or put of this key, or leave it out"
+
+
+def encode_context(context: Context) -> str:
+    """`context_token` as text."""
+    return context_token(context).decode("ascii")
+
+
+def context_token(context: Context) -> bytes:
+    """The token of `context`: equal contexts have equal tokens, at most `CONTEXT_TOKEN_BYTES_MAX` long."""
+    clock = context.clock
+    if not clock and not context.key_hash:
+        return b""
+    if len(clock) > _ROOMY_ENTRIES_MAX or not in_order(clock) or context.unread:
+        context = _canonical(context)
+        clock = context.clock
+    if len(context.ended) > SHORT_LIST_MAX:
+        context = replace(context, ended=context.ended[-SHORT_LIST_MAX:])
+    shown = context.shown
+    if shown is not None and len(clock) + len(shown) > CONTEXT_ENTRIES_MAX:
+        context = replace(context, shown=shown[: CONTEXT_ENTRIES_MAX - len(clock)])
+    payload = _VERSION + (_with_marks(context) if context.marks else _encoded(context, ()))
+    packed: bytes = payload + _checksum(payload)
+    return _base64(packed)[: (4 * len(packed) + 2) // 3].translate(_TO_URL)  # The slice drops the padding.
+
+
+def decode_context(token: str | bytes) -> Context:
+    """The context in `token`; raises `CallerError` if it is not a token that a node made."""
+    if not token:
+        return EMPTY_CONTEXT
+    if len(token) > CONTEXT_TOKEN_BYTES_MAX:
+        raise CallerError(
+            f"malformed context: {len(token)} bytes, and none is longer than {CONTEXT_TOKEN_BYTES_MAX}; {_ADVICE}"
+        )
+    try:
+        text = token.encode("ascii") if isinstance(token, str) else token
+        packed = a2b_base64(text.translate(_FROM_URL) + b"=" * (-len(text) % 4), strict_mode=True)
+    except ValueError:
+        raise CallerError(f"malformed context: not base64url without padding; {_ADVICE}") from None
+    payload = packed[:-_CHECK_BYTES]
+    if _checksum(payload) != packed[-_CHECK_BYTES:]:
+        raise CallerError(f"malformed context: it was cut short or changed; {_ADVICE}")
+    if payload[:1] != _VERSION:
+        raise CallerError(f"malformed context: not of a version that this node knows; {_ADVICE}")
+    try:
+        context = _decode(payload[1:])
+    except (ValueError, RecursionError):  # Also what is nested too deeply, or holds no UTF-8.
+        raise CallerError(f"malformed context: it does not hold a clock and a time; {_ADVICE}") from None
+    _check(context)
+    return renumbered_context(context) if is_format_1(payload[1:]) else context
+
+
+def _encoded(context: Context, marks: Sequence[Mark]) -> bytes:
+    """Trailing fields that have their defaults are left out, to keep usual tokens short."""
+    shown, operations, since, unread = context.shown, context.operations, context.since, context.unread
+    fields = (context.clock, context.time, context.key_hash, context.ended, marks, shown, operations, since, unread)
+    count = 9 if since or unread else 7 if operations else 6 if shown is not None else 5 if marks else 4
+    return _encode(fields[:count])
+
+
+def _with_marks(context: Context) -> bytes:
+    """The encoded context, with as many of its latest marks as fit into a token, and `PARTIAL` for the rest."""
+    marks = sorted(context.marks, key=lambda mark: (-mark.time, mark.actor, mark.run))
+    while True:
+        encoded = _encoded(context, marks)
+        if 4 * (len(_VERSION) + len(encoded) + _CHECK_BYTES + 2) <= 3 * CONTEXT_TOKEN_BYTES_MAX:
+            return encoded
+        if marks == [PARTIAL]:
+            return _encoded(context, ())
+        marks = [*marks[: (len(marks) - 1) * 3 // 4], PARTIAL]
+
+
+def _check(context: Context) -> None:
+    if len(context.ended) > SHORT_LIST_MAX:
+        raise CallerError(f"malformed context: it lists too many operations; {_ADVICE}")
+    if not (context.clock or context.key_hash) or len(context.clock) > CONTEXT_ENTRIES_MAX:
+        raise CallerError(
+            f"malformed context: {len(context.clock)} actors, and there are 1 to {CONTEXT_ENTRIES_MAX}; {_ADVICE}"
+        )
+
+
+def _canonical(context: Context) -> Context:
+    if len(context.clock) + len(context.unread) > _ROOMY_ENTRIES_MAX // 2:
+        context = without_unread_strings(context)
+    actors = sorted(context.clock)
+    if len(actors) > CONTEXT_ENTRIES_MAX:
+        actors = sorted(sorted(actors, key=epoch_of)[-CONTEXT_ENTRIES_MAX:])
+    clock = {actor: context.clock[actor] for actor in actors}
+    if len(clock) > _ROOMY_ENTRIES_MAX:
+        return replace(context, clock=clock, ended=context.ended[-ENDED_MAX:], operations=())
+    return replace(context, clock=clock)

@@ -1,0 +1,537 @@
+"""New versions of records: what a put or a write of cells makes of the record that this node holds.
+
+The marker beside each record says for which actors this store vouches. `dynamo.versions.actor` says when a put may go
+on with one of them, and when it needs a new one.
+
+A put without a context replaces everything that this store holds, and so does every put of a last-write-wins bucket,
+where the later write wins: its time is later than all that is known here. With a context, the cells stay that this does
+not cover, in such a bucket as in all others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import key_hash
+from quorate.base.limits import SIBLINGS_MAX
+from quorate.base.ports import Clock
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.actor import member_of, remembers, unobstructed, vouches
+from quorate.dynamo.versions.dotted_version_vectors import (
+    as_blind,
+    client_context,
+    context_of,
+    has_ended,
+    is_later_attempt,
+    join_contexts,
+    latest_of,
+    lists_as_ended,
+    name_of_dot,
+    name_of_operation,
+    name_of_put,
+    operations_of,
+    resolve_last_write_wins,
+    sync,
+    update,
+    winner,
+    with_all_attempts,
+    with_needed_retries,
+    with_puts_read,
+    without_unseen_rounds,
+)
+from quorate.dynamo.versions.epochs import Epochs
+from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
+from quorate.dynamo.versions.last_write_wins import is_beaten, unbeaten
+from quorate.dynamo.versions.record import (
+    TOMBSTONE,
+    Actor,
+    Context,
+    Dot,
+    Record,
+    Sibling,
+    VersionVector,
+    decode_record,
+    encode_record,
+)
+from quorate.dynamo.versions.records import Previous
+from quorate.dynamo.versions.version_vectors import covers, descends, end_of_block
+from quorate.dynamo.versions.write_rules import HEALTHY, Rules
+from quorate.node.crdt.changes import EXCHANGE, PATCH, Change
+from quorate.node.crdt.conditional_writes import can_follow
+from quorate.node.crdt.elements import has_names
+from quorate.node.crdt.merge import before_each, unseen_cells
+from quorate.node.crdt.sums import lacks_totals, misses_register_write, outgrows_log, resets_in, with_marks
+from quorate.node.expiry.kept_expiry import KeptLifetime, lifetime_to_keep
+from quorate.node.expiry.late_extensions import spared_strings, with_room
+from quorate.node.expiry.unread import (
+    clock_before,
+    context_after_put,
+    context_with_room,
+    strings_before,
+    with_unread,
+    without_strings,
+)
+from quorate.node.messages import NO_PREVIOUS
+from quorate.node.pages.page_set import PageSet
+from quorate.node.pages.partial_records import RecordWrite
+from quorate.node.retries.operations import ENDED, FOREIGN_CONTEXT, done_before, stands_alone
+from quorate.node.retries.retention import time_of_retry
+from quorate.node.store import PutRequest, PutResult
+
+Coordinated = tuple[PutResult, bytes, int, int, bool]
+"""What a put leads to: its result, the new record's bytes and marker, the digest it was built on (or `NO_PREVIOUS`),
+and whether its one event is to replace everything that others hold."""
+
+FirstRound = tuple[bytes, Context, Record | None]
+"""What a put sent in its first round, what nodes hold beside it (`dynamo.quorum.second_round`), and the reset of their
+large collections (`node.pages.conflicts.reset_of`)."""
+
+_COUNTER_MAX: Final = 1 << 62
+"""Above this, an actor's events may not have numbers enough."""
+_NO_TOTALS: Final = (
+    "the context cannot carry all counters of this key, and this node holds another version of them, so increments "
+    "could count twice; read the key again, or subtract what you have read with HINCRBY or ZINCRBY"
+)
+_CONVERTED: Final = (
+    "since this context was read, the key has changed, and so has its bucket's conflicts or its stored form, so "
+    "increments could count twice; read the key again"
+)
+_NO_LOG: Final = "this HyperLogLog has grown too much since the read to remove only what was read; read the key again"
+_ENDED_MEANWHILE: Final = "another client may have changed, replaced or deleted its value in the meantime"
+_TAKEN: Final = "another client has taken or changed its value in the meantime"
+
+
+class Redo:
+    """A put whose second round has to do it once more. `keeps`: the cells stay that this does not cover; None: none."""
+
+    def __init__(self, own: Sibling, seen: Context, keeps: VersionVector | None) -> None:
+        self.own = own
+        self.seen = seen
+        self.keeps = keeps
+
+
+def _result_beside_others(
+    old: Record | None, new: Record, actor: Actor, replaced: VersionVector, name: int, since: int
+) -> PutResult:
+    """The result of a put by `actor` that leaves other siblings or cells. Raises `CallerError` for too many."""
+    count = len(new.siblings)
+    if count > SIBLINGS_MAX and (old is None or count > len(old.siblings)):
+        raise CallerError(
+            f"this key already has {count - 1} siblings; put with the context of a get, or without a context, to "
+            "replace them"
+        )
+    own = next(sibling for sibling in new.siblings if sibling.actor == actor)
+    return PutResult(context_after_put(new, replaced, own, name, since), count)
+
+
+def _spares_strings(change: Change) -> bool:
+    return change.action == PATCH or (change.action == EXCHANGE and bool(change.name))
+
+
+def _result_of_retry(record: Record, seen: Context | None, done: Sibling | None, name: int) -> PutResult:
+    clock, since = ({}, 0) if seen is None else (seen.clock, seen.since)
+    return PutResult(context_after_put(record, clock, done, name, since), len(unbeaten(record.siblings)))
+
+
+def _ended_before(record: Record, marker: int, request: PutRequest, name: int) -> Coordinated:
+    """A retry of a write that was done and then replaced. Raises `CallerError` if it is not marked as one."""
+    if not request.repeated:
+        raise CallerError(ENDED)
+    seen = None if request.context is None else without_unseen_rounds(record, request.context)
+    return _result_of_retry(record, seen, None, name), encode_record(record), marker, NO_PREVIOUS, False
+
+
+def _is_named(own: Sibling, here: Record, told: Context) -> bool:
+    """True if a write that has read the value or tombstone `own` has named it (`unfinished_puts`)."""
+    names = (name_of_dot(own.actor, own.counter), name_of_operation(own.operation))
+    return any(name in told.ended or lists_as_ended(here, name) for name in names)
+
+
+def _has_lost(here: Record, new: Record, told: Context, last_write_wins: bool) -> bool:
+    """True if no write that counts has replaced a put that is gone `here`. `new`: without what the put must replace.
+
+    It has then lost by its time to a value that it now removes, or to a late attempt that such a value has ended.
+    """
+    if all(map(is_beaten, new.siblings)):
+        return last_write_wins and bool(here.siblings) and told.time < context_of(here).time
+    operations = [one.operation for one in new.siblings if one.operation]
+    return any(one in told.ended or name_of_operation(one) in told.ended for one in operations)
+
+
+def _without_old_retries(new: Record, dot: Dot, now_ms: int, rules: Rules) -> Record:
+    """Only the new event `dot` may change its list."""
+    siblings = [with_needed_retries(one, now_ms, rules) if one.dot == dot else one for one in new.siblings]
+    return Record(new.clock, siblings, new.cells)
+
+
+def _with_origin(made: Coordinated, origin: tuple[int, ...]) -> Coordinated:
+    """Give the new value in `made`, which is the latest, an origin with its stamp (`node.expiry.origins`)."""
+    record = decode_record(made[1])
+    new = winner(record.siblings)
+    siblings = [replace(one, deleted=origin) if one is new else one for one in record.siblings]
+    return made[0], encode_record(Record(record.clock, siblings, record.cells)), made[2], made[3], made[4]
+
+
+def _as_later_round(made: Coordinated) -> Coordinated:
+    """Give the new sibling in `made` the second number of its block, which shows that it had another dot before."""
+    result, record = made[0], decode_record(made[1])
+    new = winner(record.siblings)
+    if not new.operation or is_later_attempt(new):
+        return made
+    siblings = [replace(one, counter=new.counter + 1) if one is new else one for one in record.siblings]
+    dot, seen = {new.actor: new.counter + 1}, result.context
+    if covers(seen.clock, new.actor, new.counter):
+        result = replace(result, context=replace(seen, clock=seen.clock | dot))
+    return result, encode_record(Record(record.clock | dot, siblings, record.cells)), made[2], made[3], made[4]
+
+
+class NewVersions:
+    """The events of this store."""
+
+    __slots__ = ("_clock", "_epochs", "_hybrid_clock", "_member", "_view")
+
+    def __init__(
+        self, *, member: int, epochs: Epochs, hybrid_clock: HybridLogicalClock, clock: Clock, view: ClusterView
+    ) -> None:
+        self._view = view
+        self._member = member
+        self._epochs = epochs
+        self._hybrid_clock = hybrid_clock
+        self._clock = clock
+
+    def coordinate(
+        self,
+        key: bytes,
+        found: Previous,
+        request: PutRequest,
+        ttl_ms: int,
+        last_write_wins: bool,
+        rules: Rules = HEALTHY,
+    ) -> Coordinated:
+        """Make the record that `request` leads to. Nothing is written yet.
+
+        `ttl_ms`: the lifetime of values that have none of their own. `rules`: for a context that spares expired values,
+        and for a long list of retries.
+        Raises `Overloaded` if no epoch is at hand, and `CallerError` for the context of another key, the operation id
+        of another write, or too many siblings or expired values.
+        """
+        record, marker, _ = found
+        seen, operation, delete = request.context, request.operation, request.delete
+        name = key_hash(key)
+        if seen is not None and seen.key_hash != name and seen.key_hash:
+            raise CallerError(FOREIGN_CONTEXT)
+        replaces_all = seen is None or last_write_wins
+        if operation and record is not None:
+            done = done_before(record, request)
+            if has_ended(record, operation):
+                return _ended_before(record, marker, request, name)
+            if done is not None and (stands_alone(done, record) or not replaces_all):
+                return self._done_again(record, marker, done, request, name, replaces_all)
+        has_cells = record is not None and bool(record.cells)
+        if seen is not None:
+            if seen.unread and record is not None:
+                seen = context_with_room(seen, record, len(request.value), self._clock.wall_ms(), rules)
+            seen = self._checked(record, without_unseen_rounds(record, seen), last_write_wins)
+            if request.keeps_lifetime and (kept := self._lifetime_to_keep(record, seen)).origin:
+                return self._add_keeping(found, name, seen, request, kept, ttl_ms, last_write_wins, rules)
+        kind, expiry_ms = self._kind_and_expiry(key, request, ttl_ms, replaces_all)
+        return self._add(
+            found,
+            name,
+            seen,
+            replaces_all,
+            b"" if delete else request.value,
+            request.content_type,
+            kind,
+            expiry_ms,
+            operation,
+            request.repeated,
+            seen.clock if last_write_wins and seen is not None and has_cells else None,
+            rules,
+        )
+
+    def _kind_and_expiry(self, key: bytes, request: PutRequest, ttl_ms: int, replaces_all: bool) -> tuple[int, int]:
+        if request.delete:
+            is_backdated = (
+                not replaces_all and self._view.bucket_of(key).converting
+            )  # See `node.buckets.conversion_rules`.
+            return TOMBSTONE, self._clock.wall_ms() if is_backdated else 0
+        now_ms = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0
+        kind, expiry_ms = request.lifetime(ttl_ms, now_ms)
+        return as_blind(kind) if request.context is None else kind, expiry_ms
+
+    def _lifetime_to_keep(self, record: Record | None, seen: Context) -> KeptLifetime:
+        """If this store lacks what the writer has seen, the lifetime that the writer has read is the better one."""
+        if record is None or not descends(record.clock, seen.clock):
+            return KeptLifetime()
+        return lifetime_to_keep(record, self._clock.wall_ms())
+
+    def _add_keeping(
+        self,
+        found: Previous,
+        name: int,
+        seen: Context,
+        put: PutRequest,
+        kept: KeptLifetime,
+        ttl_ms: int,
+        lww: bool,
+        rules: Rules,
+    ) -> Coordinated:
+        own = kept.expiry_ms >= 0
+        expiry_ms = kept.expiry_ms if own else self._clock.wall_ms() + ttl_ms if ttl_ms else 0
+        kind, cells = kept.kind(expiry_ms, own, False), seen.clock if lww and found[0] and found[0].cells else None
+        made = self._add(
+            found,
+            name,
+            seen,
+            lww,
+            put.value,
+            put.content_type,
+            kind,
+            expiry_ms,
+            put.operation,
+            put.repeated,
+            cells,
+            rules,
+        )
+        return _with_origin(made, kept.stamped_origin())
+
+    def _checked(self, record: Record | None, seen: Context, last_write_wins: bool) -> Context:
+        """The context with which a put is made. Raises `CallerError`."""
+        if seen.marks or (record is not None and record.cells):
+            self._refuse_inexact(record, seen)
+        return with_puts_read(record, seen, self._clock.wall_ms(), last_write_wins)
+
+    def _refuse_inexact(self, record: Record | None, seen: Context) -> None:
+        if lacks_totals(record, seen):
+            raise CallerError(_NO_TOTALS)
+        if record is not None and misses_register_write(record, seen):
+            raise CallerError(_CONVERTED)
+        if record is not None and outgrows_log(record, seen):
+            raise CallerError(_NO_LOG)
+
+    def _done_again(
+        self, record: Record, marker: int, done: Sibling, request: PutRequest, name: int, replaces_all: bool
+    ) -> Coordinated:
+        """A retry of what this store holds already, as `done`: no second write.
+
+        Earlier attempts may be under way, and go on as new events. So the event that is acknowledged names the
+        operation, for whoever replaces it to end them all.
+        """
+        operation = request.operation
+        seen = None if request.context is None else without_unseen_rounds(record, request.context)
+        if request.repeated and operation not in done.ended:
+            named = replace(done, ended=latest_of((*self._timed(done.ended), operation)))
+            event, marker = self._gone_on(named, marker, context_of(record).time, record.clock)
+            record = sync(record, Record({done.actor: done.counter, event.actor: event.counter}, [event]))
+            done = event
+        if seen is None and not record.cells:
+            result = PutResult(client_context(record, name), len(unbeaten(record.siblings)))
+        else:
+            result = _result_of_retry(record, seen, done, name)
+        return result, encode_record(record), marker, NO_PREVIOUS, replaces_all
+
+    def _add(
+        self,
+        found: Previous,
+        name: int,
+        seen: Context | None,
+        replaces_all: bool,
+        value: bytes,
+        content_type: str,
+        kind: int,
+        expiry_ms: int,
+        operation: int,
+        repeated: bool,
+        keeps_cells: VersionVector | None,
+        rules: Rules = HEALTHY,
+    ) -> Coordinated:
+        """Add an event of this store to the record that was `found`, for a writer that has seen `seen`.
+
+        `keeps_cells`: if it replaces all siblings, but only the cells that this covers.
+        """
+        record, marker, previous_digest = found
+        context = here = context_of(record)
+        vouched = record is not None and vouches(marker, self._epochs.floor, self._member)
+        since = 0 if seen is None else seen.since
+        if seen is not None:
+            seen = seen if record is None else with_all_attempts(record, seen)
+            if not descends(here.clock, seen.clock):
+                previous_digest = NO_PREVIOUS
+                vouched = vouched and remembers(marker, here.clock, seen.clock)
+            context = join_contexts(here, seen) if replaces_all else seen
+        replaced = context.clock if keeps_cells is None else keeps_cells
+        now_ms, unread = self._clock.wall_ms(), []
+        if since and record is not None and not replaces_all:
+            unread = with_room(strings_before(record, since), record, len(value), now_ms, rules)
+        free = clock_before(unread, replaced) if unread else replaced
+        actor, marker = self._actor_of_put(
+            record, marker if vouched else 0, None if replaces_all and keeps_cells is None else free
+        )
+        time = self._hybrid_clock.tick(now_ms, max(here.time, context.time))
+        if kind == TOMBSTONE and expiry_ms and not replaces_all:
+            time = min(context.time + 1, time)
+        read = record if record is None or not unread else without_strings(record, unread)
+        context = replace(context, ended=self._timed(context.ended)) if repeated and operation else context
+        new = update(read, context, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
+        dot = (actor, new.clock[actor])
+        new = new if rules is HEALTHY else _without_old_retries(new, dot, now_ms, rules)
+        if record is not None and keeps_cells is not None:
+            new = Record(new.clock, new.siblings, unseen_cells(record.cells, replaced))
+        if since and record is not None:
+            new = with_unread(new, record, since, unread, dot, now_ms, rules)
+        new = self._with_marks(record, new, context, dot, time)
+        if len(new.siblings) == 1 and not new.cells:
+            return PutResult(client_context(new, name), 1), encode_record(new), marker, previous_digest, replaces_all
+        result = _result_beside_others(record, new, actor, replaced, name, since)
+        return result, encode_record(new), marker, previous_digest, replaces_all
+
+    def _with_marks(self, record: Record | None, new: Record, context: Context, dot: Dot, time: int) -> Record:
+        """`new`, with marks for the sums that its event has reset in `record`."""
+        before = () if record is None else record.cells
+        if before or context.marks:
+            return Record(new.clock, new.siblings, with_marks(before, new.cells, context.marks, dot, time))
+        return new
+
+    def _timed(self, ended: tuple[int, ...]) -> tuple[int, ...]:
+        """`ended` for a retry that is written now."""
+        return (*ended, time_of_retry(self._clock.wall_ms()))
+
+    def _actor_of_put(self, record: Record | None, marker: int, replaced: VersionVector | None) -> tuple[Actor, int]:
+        """Also returns the marker. `marker` 0: this store cannot vouch for it. `replaced` None: everything."""
+        if record is None or not marker:
+            marker = self._epochs.mint()
+            return marker, marker
+        actor = marker if replaced is None else unobstructed(marker, record, replaced)
+        if not actor or record.clock.get(actor, 0) > _COUNTER_MAX:  # Nobody has counted so far: a peer made that up.
+            actor = self._epochs.mint()
+        return actor, marker
+
+    def second_round(
+        self, key: bytes, found: Previous, body: bytes, told: Context, last_write_wins: bool
+    ) -> Coordinated | Redo:
+        """Make the record with which a put goes into its second round. Raises `CallerError` if somebody has replaced
+        another attempt at it."""
+        record, marker, _ = found
+        sent = decode_record(body)
+        own, name = sent.siblings[0], key_hash(key)
+        here = record if record is not None else sent
+        kept = unseen_cells(sent.cells, {})
+        if own.operation in told.ended or lists_as_ended(here, own.operation):
+            raise CallerError(_ENDED_MEANWHILE)
+        seen = join_contexts(context_of(sent, name), told)
+        if record is None or not remembers(marker, record.clock, seen.clock):
+            marker = 0
+        event = next((sibling for sibling in here.siblings if sibling.dot == own.dot), None)
+        is_taken = False
+        if own.operation or own.kind != TOMBSTONE:
+            own = replace(own, operation=name_of_put(own))
+            is_taken = _is_named(own, here, told)
+        if is_taken and event is not None:
+            raise CallerError(_TAKEN)
+        if event is not None:
+            cells = sent.cells
+            marks = told.marks
+            may_lose = (
+                event.time <= told.time or self._view.bucket_of(key).converting
+            )  # See `node.buckets.conversion_rules`.
+            if may_lose or not set(told.ended).issubset(event.ended) or marks:
+                event = replace(event, operation=own.operation, ended=latest_of(event.ended + told.ended))
+                after = max(event.time, told.time, context_of(here).time)
+                event, marker = self._gone_on(event, marker, after, here.clock)
+                seen = replace(seen, clock={**seen.clock, event.actor: event.counter}, time=event.time)
+                cells = with_marks(cells, kept, marks, event.dot, event.time) if marks else cells
+            new = sync(here, Record({**seen.clock, event.actor: event.counter}, [event], cells))
+        else:
+            # It has been replaced here. What it had to replace goes with it, unless that is later than all there is.
+            new = sync(here, Record(seen.clock, [], sent.cells))
+            has_lost = _has_lost(here, new, told, last_write_wins)  # Later changes of cells then stay.
+            if has_lost or context_of(here).time <= told.time or not (new.siblings or new.cells):
+                if not is_taken:
+                    return Redo(own, seen, before_each(kept, seen.clock) if kept or has_lost else None)
+                if len(unbeaten(here.siblings)) > 1 or has_names(here.cells) or not descends(here.clock, told.clock):
+                    raise CallerError(_TAKEN)
+                new = here  # The taker has replaced all that this put had to.
+        if last_write_wins:
+            new = resolve_last_write_wins(new, True)
+        operations = operations_of([one for one in new.siblings if one.operation == own.operation])
+        clock, marks = before_each(kept, seen.clock), resets_in(new.cells)
+        seen = Context(clock, seen.time, seen.key_hash, seen.ended, marks, (own.actor,), operations)
+        return PutResult(seen, len(unbeaten(new.siblings))), encode_record(new), marker, NO_PREVIOUS, False
+
+    def redo(self, key: bytes, found: Previous, redo: Redo) -> Coordinated:
+        own, name = redo.own, key_hash(key)
+        value, kind, expiry_ms = own.value, own.kind, own.expiry_ms
+        made = self._add(
+            found, name, redo.seen, True, value, own.content_type, kind, expiry_ms, own.operation, False, redo.keeps
+        )
+        made = _as_later_round(made)
+        return made[0], made[1], made[2], NO_PREVIOUS, False
+
+    def _gone_on(self, event: Sibling, marker: int, after: int, known: VersionVector) -> tuple[Sibling, int]:
+        """`event` of a put from here as one that is later than `after`, and the marker beside it.
+
+        It has the next number of its put if this store can vouch for that: not if the event is another node's, which
+        the client had asked first; and not if its actor has changed cells since, of which the later events are `known`.
+        """
+        actor, counter = event.actor, event.counter + 1
+        vouched = vouches(marker, self._epochs.floor, self._member)
+        own = member_of(actor) == self._member
+        used = end_of_block(event.counter) < counter or known.get(actor, 0) >= counter
+        if not (vouched and own) or marker > actor or used:
+            actor, counter = self._epochs.mint(), 2  # As `_as_later_round`.
+            if not vouched:
+                marker = actor
+        time = self._hybrid_clock.tick(self._clock.wall_ms(), after)
+        return replace(event, actor=actor, counter=counter, time=time), marker
+
+    def change_cells(
+        self,
+        found: Previous,
+        requests: Sequence[tuple[Change, ...]],
+        rules: Rules,
+        paging: tuple[PageSet, int],
+        size_bytes: int = -1,
+        early_time: int = 0,
+    ) -> tuple[RecordWrite, int]:
+        """Begin an event that applies `requests` to the record that was `found`. Also returns its marker.
+
+        `paging`: the key's pages and the fanout. `size_bytes`: of the record as it is stored; -1: not known.
+        `early_time`: as in `time_of_event`. Raises `Overloaded` if no epoch is at hand, `StorageError`.
+        """
+        record, marker, _ = found
+        changes = [change for changes in requests for change in changes]
+        rehearsal = paging[0].rehearsal
+        minted = rehearsal.minted if rehearsal is not None and rehearsal.builds_on(record) else 0
+        actor, marker = self.actor_of(record, marker, minted)
+        now_ms = self._clock.wall_ms()
+        if record is not None and record.siblings and any(map(_spares_strings, changes)):
+            # The strings that a patch spares must stay the last events of their actors.
+            spared = [one.actor for one in spared_strings(record, now_ms, rules)]
+            if actor in spared:
+                seen = {other: counter for other, counter in record.clock.items() if other not in spared}
+                actor = unobstructed(marker, record, seen) or self._epochs.mint()
+        time = self.time_of_event(record, now_ms, early_time)
+        return RecordWrite(paging[0], record, changes, (actor, time, now_ms), rules, paging[1], size_bytes), marker
+
+    def time_of_event(self, record: Record | None, now_ms: int, early_time: int) -> int:
+        """The present HLC time, or if possible the `early_time` of a conditional write (0: none)."""
+        if early_time and can_follow(record, early_time, now_ms):
+            return early_time
+        return self._hybrid_clock.tick(now_ms, context_of(record).time)
+
+    def time_after(self, time: int) -> int:
+        """An HLC time for an event that follows one at `time`."""
+        return self._hybrid_clock.tick(self._clock.wall_ms(), time)
+
+    def actor_of(self, record: Record | None, marker: int, minted: Actor = 0) -> tuple[Actor, int]:
+        """The actor to go on with, and the marker. `minted`: a new actor that no stored or sent event has."""
+        if record is None or not vouches(marker, self._epochs.floor, self._member):
+            marker = minted if vouches(minted, self._epochs.floor, self._member) else self._epochs.mint()
+        elif record.clock.get(marker, 0) > _COUNTER_MAX:
+            return self._epochs.mint(), marker
+        return marker, marker

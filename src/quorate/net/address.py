@@ -1,0 +1,47 @@
+"""Addresses of peers: `host:port`, `[IPv6]:port`.
+
+Only the form is checked; resolving a host name is the adapter's business.
+"""
+
+from __future__ import annotations
+
+import re
+
+from quorate.base.errors import CallerError
+
+PORT_MAX = 65_535
+_PORT_DIGITS_MAX = 5
+_MAY_HOLD_PASSWORD = re.compile(r"[@/?=]")
+_PASSWORD_IN_URL = re.compile(r"(?<=://)\S*(?=@)|(?<=[?&]password=)[^\s&]+", re.IGNORECASE)
+
+
+def split_address(address: str) -> tuple[str, int]:
+    """(host, port) of `host:port`; an IPv6 address stands in brackets.
+
+    Raises `CallerError` if `address` is not of that form. The error shows no text that may be a password.
+    """
+    if _MAY_HOLD_PASSWORD.search(address):
+        raise CallerError(
+            "this is not an address: write host:port, without a scheme, user, password or path. Give the user and the "
+            "password separately"
+        )
+    host, colon, port = address.rpartition(":")
+    bracketed = host.startswith("[") and host.endswith("]")
+    if bracketed:
+        host = host[1:-1]
+    if not colon or not host or (":" in host and not bracketed):
+        shown = "this" if colon else repr(address)  # After a colon may come a password.
+        raise CallerError(f"{shown} is not an address: write host:port, with an IPv6 host in brackets")
+    if not (port.isascii() and port.isdigit() and len(port) <= _PORT_DIGITS_MAX and 0 < int(port) <= PORT_MAX):
+        raise CallerError(f"the address of {host!r} has no port between 1 and {PORT_MAX} after its last colon")
+    return host, int(port)
+
+
+def join_address(host: str, port: int) -> str:
+    """The inverse of `split_address`."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def without_passwords(message: str) -> str:
+    """`message` without the credentials in its URLs, for errors and log lines that repeat what a person has typed."""
+    return _PASSWORD_IN_URL.sub("***", message)

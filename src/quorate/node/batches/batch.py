@@ -1,0 +1,223 @@
+"""A batch: the gets, or the puts, of one turn of the loop that go to the same replicas.
+
+A batch stands for operations that have not been created. It handles only the usual course, in which the replicas
+confirm all requests in time. Anything else *separates* a request: it becomes the `GetOperation` or `PutOperation` that
+it would have been by now, and goes on alone. So hedges, fallbacks, hints, repair and errors stay in those classes.
+
+The request at place i has the number `id + 1 + i` in the request table, and the same first reminder as the batch. A
+replica answers under that number whatever it does not simply confirm (`batch_replica`). The batch precedes its requests
+in the table. So when it separates them on a reminder or a disconnection, the table then calls each new operation.
+
+Rejected: asking again for what a replica did not confirm. Later puts of a busy key would overtake each such put, and
+could not be confirmed either.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, ClassVar, Final
+
+from quorate.base.errors import PeerError
+from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.node.messages import Contested, Message, ReadBatchReply, ReadReply, Status, WriteBatchReply, WriteReply
+
+if TYPE_CHECKING:
+    from quorate.dynamo.quorum.coordinator import Coordinator
+
+_OK: Final = int(Status.OK)
+
+
+class Batched:
+    """One request in a batch."""
+
+    def __init__(self, bucket: BucketView, placement: Placement, key: bytes, timeout_ms: int) -> None:
+        self.bucket = bucket
+        self.placement = placement
+        self.key = key
+        self.timeout_ms = timeout_ms
+        self.weight = 0
+        """See `RequestOutcomes.weight`."""
+        self.is_separate = False
+
+    def separate(self, batch: Batch, number: int, outcomes: RequestOutcomes) -> None:
+        """Create the operation of this request, and put it into the request table under `number`."""
+        raise NotImplementedError
+
+    def as_reply(self, number: int, status: int) -> ReadReply | WriteReply:
+        """What a reply to the batch means for this request's own operation."""
+        raise NotImplementedError
+
+    def answer(self, coordinator: Coordinator, now_ms: int) -> None:
+        """Reply to the client: a quorum has confirmed the request. `now_ms` is Unix time."""
+        raise NotImplementedError
+
+
+class Batch:
+    """What batches of gets and of puts have in common."""
+
+    reply_kinds: ClassVar[tuple[type, ...]] = (ReadBatchReply, WriteBatchReply, ReadReply, WriteReply, Contested)
+
+    def __init__(self, coordinator: Coordinator, read: bool, members: tuple[int, ...], needed: int) -> None:
+        """`members`: the other replicas to ask. `needed`: the quorum, which includes this node."""
+        self.coordinator = coordinator
+        self.read = read
+        self.version = coordinator.view.version
+        self.needed = needed
+        self.awaited = list(members)
+        self.confirmed: list[int] = []
+        """The members that have confirmed every request that is not separate."""
+        self.answered = False
+        self.requests: list[Batched] = []
+        self.separate_count = 0
+        self.outcomes = RequestOutcomes(coordinator, read, 0)
+        self.id = 0
+
+    def add(self, request: Batched) -> None:
+        load = self.coordinator.load
+        load.in_flight += 1
+        request.weight = load.observation_weight(self.read)
+        self.outcomes.weight += request.weight
+        self.requests.append(request)
+
+    def send(self, message: Message) -> None:
+        """Ask the other replicas. The batch is in the request table, and this node has done its own part."""
+        coordinator = self.coordinator
+        coordinator.ports.count("requests_batched", len(self.requests))
+        self.confirmed.append(coordinator.ports.number)
+        unreached = [member for member in self.awaited if not coordinator.ports.transport.send(member, message)]
+        try:
+            self._advance()
+        finally:
+            for member in unreached:
+                self.on_disconnected(member)
+                for operation in coordinator.peers.requests.operations(self.numbers()):
+                    operation.on_disconnected(member)
+
+    def numbers(self) -> list[int]:
+        """Of the requests."""
+        return list(range(self.id + 1, self.id + 1 + len(self.requests)))
+
+    def on_reply(self, member: int, message: Any) -> None:
+        """A reply to the whole batch, or the first one to a single request. Raises `PeerError`."""
+        number: int = message.id
+        dispatch = self.coordinator.peers.dispatch
+        if number != self.id:
+            self._separate(number - self.id - 1)
+            dispatch.on_reply(member, message, dispatch.reply_age_ms)
+            return
+        if type(message) is not (ReadBatchReply if self.read else WriteBatchReply):
+            raise PeerError(f"a {type(message).__name__} came where another reply belongs")
+        if member not in self.awaited:
+            return
+        status: int = message.status
+        apart: list[int] = message.apart
+        if apart and max(apart) >= len(self.requests):
+            raise PeerError("a peer answered more requests than a batch has")
+        for place in apart:
+            self._separate(place)
+        if status != _OK:
+            self.separate_all()
+        self.awaited.remove(member)
+        self.confirmed.append(member)
+        if self.separate_count < len(self.requests):
+            self.outcomes.answered(member)
+        try:
+            self._advance()
+        finally:
+            if self.separate_count:
+                self._pass_on(member, status, apart)
+
+    def _pass_on(self, member: int, status: int, apart: list[int]) -> None:
+        """Give the separate requests their share of a reply to the batch."""
+        dispatch = self.coordinator.peers.dispatch
+        for place, request in enumerate(self.requests):
+            if request.is_separate and place not in apart:
+                dispatch.on_reply(member, request.as_reply(self.id + 1 + place, status), dispatch.reply_age_ms)
+
+    def _advance(self) -> None:
+        """Answer the clients once there is a quorum, and end when no replica is awaited."""
+        answers = not self.answered and len(self.confirmed) >= self.needed
+        requests = self.requests
+        if self.separate_count:
+            requests = [request for request in requests if not request.is_separate]
+        if not self.awaited:
+            self._close()
+        if answers and requests:
+            self._answer(requests)
+
+    def _answer(self, requests: list[Batched]) -> None:
+        """Answer each of `requests`. An error of one reply is raised at the end."""
+        self.answered = True
+        coordinator = self.coordinator
+        load, clock = coordinator.load, coordinator.ports.clock
+        if self.outcomes.weight:
+            now_ms = clock.monotonic_ms()
+            latency_ms = now_ms - self.outcomes.started_ms
+            load.on_answered(latency_ms, now_ms, self.awaited)
+            histogram = load.measures.get_latency if self.read else load.measures.put_latency
+            histogram.record(latency_ms, self.outcomes.weight)
+            if self.read:
+                load.read_latency.observe(latency_ms)
+        load.in_flight -= len(requests)
+        wall_ms = clock.wall_ms() if self.read else 0
+        failure: Exception | None = None
+        for request in requests:
+            try:
+                request.answer(coordinator, wall_ms)
+            except Exception as error:
+                failure = error
+        if failure is not None:
+            raise failure
+
+    def _close(self) -> None:
+        table = self.coordinator.peers.requests
+        table.close(self.id)
+        for place, request in enumerate(self.requests):
+            if not request.is_separate:
+                table.close(self.id + 1 + place)
+                self.release(request)
+
+    def release(self, request: Batched) -> None:
+        """The batch holds the record of `request` no longer."""
+
+    def _separate(self, place: int) -> None:
+        request = self.requests[place]
+        if request.is_separate:
+            return
+        request.is_separate = True
+        self.separate_count += 1
+        self.release(request)
+        if not self.answered:
+            self.coordinator.load.in_flight -= 1  # Its operation counts it again.
+        self.coordinator.ports.count("requests_separated")
+        request.separate(self, self.id + 1 + place, self.outcomes.split_off(request.weight))
+
+    def separate_all(self) -> None:
+        if self.separate_count < len(self.requests):
+            for place in range(len(self.requests)):
+                self._separate(place)
+
+    def on_time(self) -> None:
+        """A replica is slow. The batch stays, to pass on its reply, for as long as any request is open."""
+        self.separate_all()
+        table = self.coordinator.peers.requests
+        if any(number in table.pending for number in self.numbers()):
+            table.remind(self.id, self.coordinator.ports.options.retry_ms)
+        else:
+            table.close(self.id)
+
+    def on_disconnected(self, member: int) -> None:
+        if member in self.awaited:
+            self.separate_all()
+            self.awaited.remove(member)
+            self._advance()
+
+    def owed(self) -> Iterable[tuple[int, float]]:
+        if self.separate_count == len(self.requests):
+            return []
+        return [(member, self.outcomes.started_ms) for member in self.awaited]
+
+    def on_silent(self, member: int) -> None:
+        if member in self.awaited:
+            self.separate_all()

@@ -1,0 +1,100 @@
+"""A replica's side of batches (`batch`): it confirms the usual requests with one reply.
+
+It hands every other request to `replica` as a single `Read` or `Write`, in its place in the batch, and lists it in the
+reply as *apart*. So refusals, merges and waiting for a ring stay in one place.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import is_storage_key
+from quorate.base.node_ports import Ports
+from quorate.base.read_only import Fence
+from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
+from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.storage import Storage
+from quorate.net.dispatch import Dispatch, Handler
+from quorate.node.messages import (
+    FLAG_FSYNC,
+    FLAG_REGISTER,
+    Read,
+    ReadBatch,
+    ReadBatchReply,
+    Status,
+    Write,
+    WriteBatch,
+    WriteBatchReply,
+)
+
+_OK: Final = int(Status.OK)
+_FENCED: Final = int(Status.FENCED)
+
+
+class BatchReplica:
+    """Handlers of `ReadBatch` and `WriteBatch`."""
+
+    def __init__(
+        self, ports: Ports, fence: Fence, view: ClusterView, dispatch: Dispatch, storage: Storage, filling: Filling
+    ) -> None:
+        self._send = ports.transport.send
+        self._fence = fence
+        self._view = view
+        self._dispatch = dispatch
+        self._storage = storage
+        self._filling = filling
+        self._partitions = view.ring.partitions
+
+    def handlers(self) -> dict[type, Handler]:
+        on_reply = self._dispatch.on_reply
+        return {
+            ReadBatch: self.on_reads,
+            WriteBatch: self.on_writes,
+            ReadBatchReply: on_reply,
+            WriteBatchReply: on_reply,
+        }
+
+    def _serves(self, ring_version: int) -> bool:
+        return ring_version == self._view.version and self._view.serves and not self._filling.held_back
+
+    def on_reads(self, member: int, message: ReadBatch, age_ms: float) -> None:
+        number, remaining_ms, version = message.id, message.remaining_ms, message.ring_version
+        usual = remaining_ms > age_ms and self._serves(version)
+        apart: list[int] = []
+        for place, (key, digest) in enumerate(message.reads):
+            if not (usual and self._holds(key, digest)):
+                apart.append(place)
+                self._dispatch.deliver(member, Read(number + 1 + place, remaining_ms, version, key, False), age_ms)
+        self._send(member, ReadBatchReply(number, _OK, apart))
+
+    def _holds(self, key: bytes, digest: int) -> bool:
+        """True if this replica can vouch for its record of `key`, and the record has this digest."""
+        if self._filling.may_lack_writes(key) or key in self._storage.registers.syncing:
+            return False
+        try:
+            stored = self._storage.records.read_written(key)
+        except StorageError:
+            return False
+        return digest == (ABSENT_DIGEST if stored is None else stored[0])
+
+    def on_writes(self, member: int, message: WriteBatch, age_ms: float) -> None:
+        number, version = message.id, message.ring_version
+        apart: list[int] = []
+        for place, (remaining_ms, key, body, flags, previous_digest) in enumerate(message.writes):
+            usual = remaining_ms > age_ms and self._serves(version) and self._is_usual(key, flags)
+            if not (usual and self._storage.records.take_next(key, body, previous_digest)):
+                apart.append(place)
+                write = Write(number + 1 + place, remaining_ms, version, key, body, flags, previous_digest)
+                self._dispatch.deliver(member, write, age_ms)
+        self._storage.commits.wait(False, self._committed, (member, number, apart))
+
+    def _is_usual(self, key: bytes, flags: int) -> bool:
+        if self._fence.reason or flags & (FLAG_FSYNC | FLAG_REGISTER) or not is_storage_key(key, self._partitions):
+            return False
+        return not self._view.is_retired(key) and not self._filling.may_lack_writes(key)
+
+    def _committed(self, origin: tuple[int, int, list[int]], durable: bool) -> None:
+        member, number, apart = origin
+        self._send(member, WriteBatchReply(number, _OK if durable else _FENCED, apart))

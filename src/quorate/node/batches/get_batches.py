@@ -1,0 +1,148 @@
+"""Gets in batches (`batch`): this node reads its own records, and one other replica confirms their digests.
+
+All gets of a turn ask the same replica where they can, which takes the fewest frames. The turns go round the replicas.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from quorate.base.errors import StorageError
+from quorate.dynamo.quorum.get_operation import GetOperation, GetReply, outcome_of, result_of, without_unread
+from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
+from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.versions.record import Record
+from quorate.node.batches.batch import Batch, Batched
+from quorate.node.messages import BATCH_REQUESTS_MAX, BATCHED_RECORD_BYTES_MAX, ReadBatch, ReadReply, Status, WriteReply
+from quorate.node.retries.deduplication import attempts_in_doubt
+
+if TYPE_CHECKING:
+    from quorate.dynamo.quorum.coordinator import Coordinator
+
+_R: Final = 2
+_OK: Final = int(Status.OK)
+_ABSENT: Final = int(Status.ABSENT)
+
+
+class BatchedGet(Batched):
+    """A get, and this node's own record of its key."""
+
+    def __init__(self, bucket: BucketView, placement: Placement, key: bytes, timeout_ms: int, reply: GetReply) -> None:
+        super().__init__(bucket, placement, key, timeout_ms)
+        self.reply = reply
+        self.digest = ABSENT_DIGEST
+        self.body = b""
+        self.record: Record | None = None
+
+    def separate(self, batch: Batch, number: int, outcomes: RequestOutcomes) -> None:
+        get = GetOperation(batch.coordinator, self.bucket, self.placement, self.key, _R, self.timeout_ms, outcomes)
+        get.take_over(number, batch.version, batch.awaited[0], self.digest, self.body, self.reply)
+
+    def as_reply(self, number: int, status: int) -> ReadReply | WriteReply:
+        return ReadReply(number, _ABSENT if status == _OK and not self.body else status, self.digest)
+
+    def answer(self, coordinator: Coordinator, now_ms: int) -> None:
+        result = without_unread(
+            coordinator, self.key, self.record, result_of(self.record, self.key, now_ms, False), now_ms
+        )
+        coordinator.load.measures.gets[outcome_of(result)] += 1
+        self.reply(result)
+
+
+class GetBatch(Batch):
+    """Gets that ask one other replica."""
+
+    def __init__(self, coordinator: Coordinator, member: int) -> None:
+        super().__init__(coordinator, True, (member,), _R)
+        self.reads: list[tuple[bytes, int]] = []
+        self.timeout_ms = 0
+        """The longest of its gets."""
+
+    def start(self) -> None:
+        coordinator = self.coordinator
+        hedge_ms = min(coordinator.load.read_latency.estimate_ms, coordinator.ports.options.retry_ms)
+        self.id = coordinator.peers.requests.open_batch(self, len(self.requests), hedge_ms)
+        self.send(ReadBatch(self.id, self.timeout_ms, self.version, self.reads))
+
+
+class GetBatches:
+    """Collects the gets of a turn."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        self._batches: list[GetBatch] = []
+        self._by_replicas: dict[tuple[int, ...], GetBatch] = {}
+        self._turn = 0
+        self._count = self._count_before = 0
+        """Gets in this turn, and in the last one that had any. A get that is probably alone leaves immediately."""
+        self._requests_min = coordinator.ports.options.batch_requests_min
+        self._timeout_min_ms = int(coordinator.ports.options.retry_ms)
+
+    def take(
+        self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int, reply: GetReply
+    ) -> bool:
+        """Start a get that this node coordinates as a replica. False: it needs its own operation."""
+        coordinator = self._coordinator
+        if r != _R or bucket.serialised:
+            return False
+        if not self._count:
+            coordinator.ports.scheduler.call_soon(self._end_turn)
+        self._count += 1
+        if self._count < self._requests_min and self._count_before < self._requests_min:
+            return False
+        if timeout_ms <= self._timeout_min_ms or coordinator.filling.may_lack_writes(key):
+            return False
+        get = BatchedGet(bucket, placement, key, timeout_ms, reply)
+        if not self._read_here(get):
+            return False
+        batch = self._by_replicas.get(placement.others)
+        if batch is None or not self._has_room(batch):
+            batch = self._batch_for(placement.others)
+            if batch is None:
+                return False
+        batch.add(get)
+        batch.reads.append((key, get.digest))
+        batch.timeout_ms = max(batch.timeout_ms, timeout_ms)
+        return True
+
+    def _read_here(self, get: BatchedGet) -> bool:
+        """False if the record is large, is unreadable, or has siblings that readers must not see."""
+        records = self._coordinator.storage.records
+        try:
+            stored = records.read_written(get.key)
+            if stored is None:
+                return True
+            if len(stored[2]) > BATCHED_RECORD_BYTES_MAX:
+                return False
+            record = records.decoded.decode(get.key, stored[2])
+        except (StorageError, msgspec.DecodeError):
+            return False
+        get.digest, get.body, get.record = stored[0], stored[2], record
+        return len(record.siblings) < 2 or not (get.bucket.shows_one or attempts_in_doubt(record))
+
+    def _has_room(self, batch: GetBatch) -> bool:
+        return len(batch.requests) < BATCH_REQUESTS_MAX and batch.version == self._coordinator.view.version
+
+    def _batch_for(self, others: tuple[int, ...]) -> GetBatch | None:
+        """The batch for the one of `others` whose turn it is; None if none of them can be used."""
+        peers = self._coordinator.peers
+        self._turn = self._turn or peers.requests.next_turn()
+        members = peers.nearest_first(tuple(sorted(others)), self._turn)
+        if not members or not peers.usable(members[0]):
+            return None
+        found = [batch for batch in self._batches if batch.awaited[0] == members[0] and self._has_room(batch)]
+        if not found:
+            found.append(GetBatch(self._coordinator, members[0]))
+            self._batches.append(found[0])
+        self._by_replicas[others] = found[0]
+        return found[0]
+
+    def _end_turn(self) -> None:
+        self._count_before, self._count, self._turn = self._count, 0, 0
+        if self._batches:
+            batches, self._batches, self._by_replicas = self._batches, [], {}
+            for batch in batches:
+                batch.start()

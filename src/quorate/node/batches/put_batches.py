@@ -1,0 +1,179 @@
+"""Puts in batches (`batch`): those that share a commit here, and have the same replicas and the same w.
+
+A batch leaves when its commit is written, as a single put does. A second put of a key in the same commit goes alone,
+so that the replicas get the two in order.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, cast
+
+from quorate.dynamo.quorum.put_operation import PutOperation
+from quorate.dynamo.quorum.put_plan import PutPlan
+from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.node.batches.batch import Batch, Batched
+from quorate.node.messages import (
+    BATCH_REQUESTS_MAX,
+    BATCHED_RECORD_BYTES_MAX,
+    NO_PREVIOUS,
+    ReadReply,
+    WriteBatch,
+    WriteReply,
+)
+from quorate.node.store import PutReply, PutResult
+
+if TYPE_CHECKING:
+    from quorate.dynamo.quorum.coordinator import Coordinator
+
+
+class BatchedPut(Batched):
+    """A put whose new record is made, and that may join a batch. The fields are those of `PutOperation`."""
+
+    def __init__(
+        self,
+        bucket: BucketView,
+        placement: Placement,
+        plan: PutPlan,
+        key: bytes,
+        body: bytes,
+        result: PutResult,
+        timeout_ms: int,
+        strict: bool,
+        reply: PutReply,
+    ) -> None:
+        super().__init__(bucket, placement, key, timeout_ms)
+        self.plan = plan
+        self.body = body
+        self.result = result
+        self.strict = strict
+        self.reply = reply
+        self.flags = bucket.flags
+        self.previous_digest = NO_PREVIOUS
+
+    def separate(self, batch: Batch, number: int, outcomes: RequestOutcomes) -> None:
+        put = self.operation(batch.coordinator, batch.needed, batch.coordinator.ports.number, outcomes)
+        put.take_over(number, batch.version, batch.confirmed)
+
+    def operation(
+        self, coordinator: Coordinator, w: int, own_home: int, outcomes: RequestOutcomes | None
+    ) -> PutOperation:
+        put = PutOperation(
+            coordinator,
+            self.bucket,
+            self.placement,
+            self.plan,
+            self.key,
+            self.body,
+            self.previous_digest,
+            self.result,
+            w,
+            self.timeout_ms,
+            self.strict,
+            self.reply,
+            own_home,
+            outcomes,
+        )
+        put.flags = self.flags
+        return put
+
+    def as_reply(self, number: int, status: int) -> ReadReply | WriteReply:
+        return WriteReply(number, status)
+
+    def answer(self, coordinator: Coordinator, now_ms: int) -> None:
+        coordinator.load.measures.puts["ok"] += 1
+        self.reply(self.result)
+
+
+class PutBatch(Batch):
+    """Puts that go to the same other replicas."""
+
+    def __init__(self, coordinator: Coordinator, members: tuple[int, ...], w: int) -> None:
+        super().__init__(coordinator, False, members, w)
+        self.writes: list[tuple[int, bytes, bytes, int, int]] = []
+        self.patience_ms = coordinator.ports.options.retry_ms + coordinator.peers.patience_ms(members)
+        """Until the first reminder, which no deadline precedes."""
+
+    def start(self, written: bool) -> None:
+        """The commit here has ended."""
+        table = self.coordinator.peers.requests
+        self.id = table.open_batch(self, len(self.requests), self.patience_ms)
+        if written:
+            self.send(WriteBatch(self.id, self.version, self.writes))
+            return
+        self.separate_all()
+        table.close(self.id)
+        for operation in table.operations(self.numbers()):
+            put = cast(PutOperation, operation)
+            put.on_written(False)
+            put.on_committed(False)
+
+    def release(self, request: Batched) -> None:
+        self.coordinator.load.in_flight_bytes -= len(cast(BatchedPut, request).body)
+
+
+def _start(batch: PutBatch, written: bool) -> None:
+    batch.start(written)
+
+
+class PutBatches:
+    """Collects the puts of a commit."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        self._commits = coordinator.storage.commits
+        self._by_replicas: dict[tuple[int, ...], PutBatch] = {}
+        self._commit = -1
+        """The number of the commit that those batches wait for."""
+        self._count = self._count_before = 0
+        """Puts in that commit, and in the last one before that had any. A put that is probably alone needs no batch."""
+        self._requests_min = coordinator.ports.options.batch_requests_min
+        self._timeout_min_ms = int(coordinator.ports.options.retry_ms)
+
+    def takes(self, put: BatchedPut) -> bool:
+        """True if `put`, which needs nothing but w acknowledgements, should join a batch."""
+        placement, plan = put.placement, put.plan
+        if put.bucket.synced or len(put.body) > BATCHED_RECORD_BYTES_MAX:
+            return False
+        if not placement.coordinates or placement.sides or placement.far or put.timeout_ms <= self._timeout_min_ms:
+            return False
+        if not plan.direct or plan.hinted or plan.homes_without_fallback:
+            return False
+        self._follow_commits()
+        self._count += 1
+        if self._count < self._requests_min and self._count_before < self._requests_min:
+            return False
+        return not self._commits.holds(put.key)
+
+    def add(self, put: BatchedPut, w: int, marker: int, replaced: int) -> None:
+        """Store the record here, and have it sent. For `marker` and `replaced`, see `RecordStore.write`."""
+        coordinator = self._coordinator
+        coordinator.storage.records.queue(put.key, put.body, marker, replaced)
+        self._follow_commits()
+        members = put.plan.direct
+        batch = self._by_replicas.get(members)
+        if batch is None or not self._fits(batch, w):
+            batch = self._by_replicas[members] = self._batch_for(tuple(sorted(members)), w)
+        batch.add(put)
+        batch.writes.append((put.timeout_ms, put.key, put.body, put.flags, put.previous_digest))
+        if put.timeout_ms < batch.patience_ms:
+            batch.patience_ms = float(put.timeout_ms)
+        coordinator.load.in_flight_bytes += len(put.body)
+
+    def _follow_commits(self) -> None:
+        """A batch takes no more puts once its commit is being written: it would send them before they are stored."""
+        if self._commit != self._commits.number:
+            self._commit = self._commits.number
+            self._count_before, self._count = self._count, 0
+            self._by_replicas.clear()
+
+    def _fits(self, batch: PutBatch, w: int) -> bool:
+        has_room = len(batch.requests) < BATCH_REQUESTS_MAX
+        return has_room and batch.needed == w and batch.version == self._coordinator.view.version
+
+    def _batch_for(self, members: tuple[int, ...], w: int) -> PutBatch:
+        batch = self._by_replicas.get(members)
+        if batch is None or not self._fits(batch, w):
+            batch = self._by_replicas[members] = PutBatch(self._coordinator, members, w)
+            self._commits.wait(False, _start, batch)
+        return batch

@@ -1,0 +1,389 @@
+"""Changing buckets' properties: a decision of the members, like every change of the cluster's metadata.
+
+Most properties hold with the next version of the ring. n, r and w of a bucket go through the stages of a plan
+(`node.membership.plans.succession`), which takes some round trips where there is nothing to compare, and as long as it
+takes where there is. So the reply comes when the change is in force everywhere in reach; or after `PATIENCE_MS`, saying
+what the properties are to become.
+
+A change of `conflicts` needs every member, and takes a plan (`node.buckets.conversion_rules`). Beside another plan, an
+empty bucket enters or leaves `conflicts=none` in two ring versions. Between `siblings` and `lww` one version is enough,
+because both merge a late first write. A change to `conflicts=none` is reported as done only when every member has
+confirmed it.
+
+An empty bucket for DynamoDB's tables gets `conflicts=none` from a majority. A member that is away cannot hold a write
+of that API, which writes only to `conflicts=none` buckets, and it uses no table until it has the new ring.
+
+Two changes at once, or one while a plan is under way, happen one after the other if there is time; else the second is
+refused by the name of that plan.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import check_bucket_name
+from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.hints.store import HintStore
+from quorate.dynamo.quorum.replica import Replica
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
+from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.dynamo.ring.regions import nodes_of_largest, regions_of
+from quorate.dynamo.ring.view import ClusterView
+from quorate.net.waits import Wait, answers, pause, run
+from quorate.node.buckets.bucket_epochs import UNUSED
+from quorate.node.buckets.bucket_survey import Survey, survey
+from quorate.node.buckets.table_names import is_for_tables
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.paxos.decisions import RingDecisions
+from quorate.node.membership.plans.advance import Quorum
+from quorate.node.membership.plans.obstacles import no_majority, removal_of
+from quorate.node.membership.plans.succession import (
+    check_beside_conversion,
+    converting,
+    switch_begun,
+    switch_ended,
+    with_buckets,
+    with_changes,
+)
+from quorate.node.messages import StandingAsk
+from quorate.node.store import Admin, Failure
+from quorate.node.transactions.partial_transactions import moves_any
+from quorate.node.transactions.trace_survey import TraceSurvey
+
+PATIENCE_MS: Final = 1_000.0
+"""For the plan that changes the properties, and before that for another one to come to its end …"""
+ROUND_TRIPS: Final = 8
+"""… and so many times the way to the farthest member and back, which its stages and their votes take."""
+CONVERSION_PATIENCE_MS: Final = 2_500.0
+"""Added for a change of `conflicts`, which programs use immediately. Clients wait 5 s for the reply."""
+CONFIRMATION_MS_MIN: Final = 500.0
+"""How long members have to confirm `conflicts=none`, even if the plan has taken all of that time."""
+ABANDONED_MS: Final = 10_000
+"""After one or two times this, any member ends a switch whose node has not."""
+ASK_INTERVAL_MS: Final = 20.0
+ASK_TIMEOUT_MS: Final = 200.0
+ASKED_MAX: Final = 10
+CHANGES_SHOWN_MAX: Final = 64
+
+
+class BucketChanges:
+    """The bucket table of this cluster, changed from this node."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        view: ClusterView,
+        peers: Peers,
+        rings: RingKeeper,
+        decisions: RingDecisions,
+        replica: Replica,
+        hints: HintStore,
+        traces: TraceSurvey,
+    ) -> None:
+        self._traces = traces
+        self._replica = replica
+        self._hints = hints
+        self._ports = ports
+        self._view = view
+        self._peers = peers
+        self._rings = rings
+        self._decisions = decisions
+        self._watches_switches = False
+
+    def on_ring(self) -> None:
+        """Make sure that no bucket stays `switching`."""
+        switching = self._view.metadata.switching
+        if switching and not self._watches_switches:
+            self._watches_switches = True
+            delay_ms = ABANDONED_MS + self._ports.rng.below(ABANDONED_MS)
+            self._ports.scheduler.call_later(delay_ms, partial(self._end_abandoned, switching))
+
+    def _end_abandoned(self, seen: Mapping[bytes, int]) -> None:
+        for bucket, since in seen.items():
+            if self._view.serves and self._view.metadata.switching.get(bucket) == since:
+                self._decisions.decide(partial(switch_ended, bucket=bucket, since=since, buckets=None), lambda _: None)
+        self._watches_switches = False
+        self.on_ring()
+
+    def set(self, bucket: bytes, changes: Mapping[str, str], reply: Callable[[Admin | Failure], None]) -> None:
+        """See `node.store.Store.set_bucket`."""
+        if not self._view.serves:
+            reply(Failure("unavailable", self._rings.why_not_serving))
+            return
+        run(self._set(bucket, changes), reply)
+
+    async def _set(self, bucket: bytes, changes: Mapping[str, str]) -> Admin | Failure:
+        way_ms = self._peers.patience_ms(self._view.other_numbers)
+        ends_ms = self._ports.clock.monotonic_ms() + PATIENCE_MS + ROUND_TRIPS * way_ms
+        if "conflicts" in changes:
+            ends_ms += CONVERSION_PATIENCE_MS
+        try:
+            if bucket != DEFAULTS:
+                check_bucket_name(bucket)
+            # What makes no sense now is refused at once, with or without a majority in reach.
+            before, table = self._view.metadata.buckets, _table(self._view.metadata, bucket, changes)
+        except CallerError as error:
+            return Failure("caller", str(error))
+        stuck = await no_majority(self._ports, self._peers, self._rings) or await self._withheld(before, table)
+        if stuck is not None:
+            return stuck
+        while True:
+            version = self._view.version
+            found = await self._survey(bucket, changes)
+            if found is not None and (refusal := self._refusal(bucket, changes, found)):
+                return refusal
+            failure = await self._decide(bucket, changes, found, ends_ms)
+            if failure is None:
+                break
+            if failure.kind != "caller" or not await self._newer(version, ends_ms):
+                return failure
+        plan = self._view.ring.transition
+        if found is not None and plan is not None and plan.reads_before and "becomes" not in self.document(bucket):
+            plan = None  # The plan under way is about something else.
+        while plan is not None and (now := self._view.ring.transition) is not None and now.plan == plan.plan:
+            if not await self._newer(self._view.version, ends_ms):
+                break
+        return await self._result(bucket, changes, table.properties(bucket), found is not None, ends_ms)
+
+    async def _withheld(self, before: BucketTable, after: BucketTable) -> Failure | None:
+        """A failure if the change would serve keys that members withhold after lost disks."""
+        lost = await Wait(self._traces.lost_disks) if moves_any(before, after, UNUSED, None, 0) else None
+        if lost is None or not lost.emptied:
+            return None
+        present = self._view.metadata
+        if not moves_any(before, after, present.bucket_generations, lost.exposure(present).names, lost.version):
+            return None
+        return Failure("caller", f"nothing was changed: {lost.notice(present)}")
+
+    async def _decide(
+        self, bucket: bytes, changes: Mapping[str, str], found: Survey | None, ends_ms: float
+    ) -> Failure | None:
+        changed = partial(_following, bucket, changes, found)
+        refusal = self._conflict(changed)
+        if refusal is None:
+            return await self._decisions.decided(changed)
+        if self._may_switch(bucket, changes, found, ends_ms):
+            return await self._switch(bucket, changes, refusal)
+        return refusal
+
+    def _may_switch(self, bucket: bytes, changes: Mapping[str, str], found: Survey | None, ends_ms: float) -> bool:
+        """True if `conflicts` can change in two ring versions, where no plan can begin."""
+        if found is None or not found.empty:
+            return False
+        in_time = self._ports.clock.monotonic_ms() < ends_ms
+        return in_time and self._conflict(partial(_without_plan, bucket, changes)) is None
+
+    async def _switch(self, bucket: bytes, changes: Mapping[str, str], refusal: Failure) -> Failure | None:
+        """Change `conflicts` if the bucket is still empty once all its writes need a majority. Else: `refusal`."""
+        failure = await self._decisions.decided(partial(switch_begun, bucket=bucket))
+        since = self._view.metadata.switching.get(bucket)
+        if failure is not None or since is None:
+            return failure or refusal
+        failure = refusal
+        found = None if await self._lagging(bucket, 0) else await self._survey(bucket, changes)
+        if found is not None and found.empty and not found.absent:
+            failure = await self._decisions.decided(partial(_switched, bucket, changes, since))
+        if self._view.metadata.switching.get(bucket) == since:
+            await self._decisions.decided(partial(switch_ended, bucket=bucket, since=since, buckets=None))
+        return failure
+
+    async def _result(
+        self, bucket: bytes, changes: Mapping[str, str], wanted: BucketProperties, converts: bool, ends_ms: float
+    ) -> Admin | Failure:
+        """The reply for a change that is decided, once the other members know it."""
+        if not converts or not self._view.bucket(bucket).serialised:
+            await known_everywhere(self._ports, self._view, self._peers, self._view.version)
+        elif lagging := await self._lagging(bucket, ends_ms):
+            text = f"the change is decided, but {', '.join(lagging)} has not confirmed it"
+            return Failure("unknown", f"{text}. Run no MULTI there until `quorate status` shows no problem", lagging)
+        decided = self._view.metadata.buckets.properties(bucket)
+        if any(getattr(decided, name) != getattr(wanted, name) for name in changes):
+            return Failure("unknown", "the change was decided, and has been taken back or changed again since")
+        return Admin(self.document(bucket))
+
+    async def _lagging(self, bucket: bytes, ends_ms: float) -> list[str]:
+        """Wait until every member uses this node's ring, and name those that do not in time.
+
+        A member that has not heard of `conflicts=none` would run a MULTI without isolation.
+        """
+        version, clock, members = self._view.version, self._ports.clock, list(self._view.other_numbers)
+        if is_for_tables(bucket):
+            members = [member for member in members if self._peers.usable(member)]
+        ends_ms = max(ends_ms, clock.monotonic_ms() + CONFIRMATION_MS_MIN)
+        while True:
+            found = await answers(self._peers, members, StandingAsk, ASK_TIMEOUT_MS)
+            members = [member for member in members if member not in found or found[member].confirmed[1] < version]
+            if not members or clock.monotonic_ms() >= ends_ms:
+                return self._peers.names(members)
+            await pause(self._ports, ASK_INTERVAL_MS)
+
+    def _converting_to(self, bucket: bytes, changes: Mapping[str, str]) -> BucketTable | None:
+        """The table after `changes`, if they are valid and change `conflicts`."""
+        present = self._view.metadata
+        try:
+            table = _table(present, bucket, changes)
+        except CallerError:
+            return None
+        return table if _converts(present, table, bucket) else None
+
+    async def _survey(self, bucket: bytes, changes: Mapping[str, str]) -> Survey | None:
+        """What the members hold of the bucket, if `changes` depend on that."""
+        if self._converting_to(bucket, changes) is None:
+            return None
+        ends_ms = self._ports.clock.monotonic_ms() + PATIENCE_MS
+        while True:
+            version = self._view.version
+            found = await survey(self._ports, self._view, self._peers, self._replica, self._hints, bucket)
+            suffices = found.empty is not None or _may_plan(self._view.metadata)
+            if (suffices and not self._needed(bucket, found)) or self._ports.clock.monotonic_ms() >= ends_ms:
+                return found
+            await pause(self._ports, ASK_TIMEOUT_MS if self._view.version == version else ASK_INTERVAL_MS)
+
+    def _needed(self, bucket: bytes, found: Survey) -> list[int]:
+        """The members that did not answer, unless `conflicts` can change without them."""
+        is_new_table = _is_new_table(self._view.metadata, bucket)
+        return [] if is_new_table and found.empty else found.absent
+
+    def _refusal(self, bucket: bytes, changes: Mapping[str, str], found: Survey) -> Failure | None:
+        """Why `conflicts` cannot change now, with the way out."""
+        if self._converting_to(bucket, changes) is None or not self._needed(bucket, found):
+            return None
+        # Even if the bucket looks empty: one member can hold a write with w=1, or a lost proposal.
+        names, way_out = self._peers.names(found.absent), removal_of(self._view, found.absent)
+        text = f"nothing was changed. Changing conflicts needs every member, and {', '.join(names)} did not answer"
+        return Failure("unavailable", f"{text}. Start it, or if it is lost for good, run {way_out}", names)
+
+    def _conflict(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> Failure | None:
+        """What speaks against `change` as far as this node knows."""
+        try:
+            change(self._view.metadata)
+        except CallerError as error:
+            return Failure("caller", str(error))
+        return None
+
+    def document(self, bucket: bytes) -> dict[str, Any]:
+        """The properties of a bucket, and what they become."""
+        view = self._view
+        after = view.metadata.buckets.properties(bucket)
+        return {"bucket": bucket.decode(errors="replace"), **view.bucket(bucket).properties.becoming(after)}
+
+    def _newer(self, version: int, ends_ms: float) -> Wait[bool]:
+        """Wait until this node goes by a ring above `version`; false if it does not by `ends_ms`."""
+
+        def start(resume: Callable[[bool], None]) -> None:
+            waits = True
+
+            def end(newer: bool) -> None:
+                nonlocal waits
+                if waits:
+                    waits = False
+                    resume(newer)
+
+            self._rings.when_newer(version, lambda: end(True))
+            self._ports.scheduler.call_later(max(0.0, ends_ms - self._ports.clock.monotonic_ms()), lambda: end(False))
+
+        return Wait(start)
+
+
+async def known_everywhere(ports: Ports, view: ClusterView, peers: Peers, version: int) -> None:
+    """Wait until all members in reach go by ring `version`, so that a client finds its change at any of them; or for a
+    moment, since it is decided in any case."""
+    for _ in range(ASKED_MAX):
+        found = await answers(peers, view.other_numbers, StandingAsk, ASK_TIMEOUT_MS)
+        if all(answer.confirmed[1] >= version for answer in found.values()):
+            return
+        await pause(ports, ASK_INTERVAL_MS)
+
+
+def changing(metadata: ClusterMetadata) -> list[dict[str, Any]]:
+    """The buckets that the plan under way changes, as documents: the defaults (null) first, then the buckets that do
+    not just follow them."""
+    quorums, former = metadata.quorums(), metadata.former
+    followed, regions = quorums[DEFAULTS], regions_of(metadata.ring)
+    converted = None if former is None else former.converts
+
+    def mode(table: BucketTable | None, name: bytes) -> dict[str, str]:
+        return {"conflicts": table.properties(name).conflicts} if table is not None and name == converted else {}
+
+    if isinstance(converted, bytes):
+        quorums.setdefault(converted, followed)
+    found = [
+        {
+            "bucket": None if name == DEFAULTS else name.decode(errors="backslashreplace"),
+            "before": _quorum(quorum.before, quorum, regions) | mode(former, name),
+            "after": _quorum(quorum, quorum.before, regions) | mode(metadata.buckets, name),
+        }
+        for name, quorum in quorums.items()
+        if name == converted or (quorum.former is not None and (name == DEFAULTS or quorum != followed))
+    ]
+    return found[:CHANGES_SHOWN_MAX]
+
+
+def _quorum(quorum: Quorum, other: Quorum, regions: Sequence[str]) -> dict[str, Any]:
+    """One side of a change, with the regions that keep the bucket if these are not the same on the `other`."""
+    found: dict[str, Any] = {"n": quorum.n, "r": quorum.r, "w": quorum.w}
+    if quorum.regions != other.regions:
+        found["regions"] = ",".join(name for place, name in enumerate(regions) if quorum.regions >> place & 1)
+    return found
+
+
+def _following(
+    bucket: bytes, changes: Mapping[str, str], found: Survey | None, present: ClusterMetadata
+) -> ClusterMetadata:
+    """The next version after `changes`, which may begin a plan. Raises `CallerError`."""
+    table = _table(present, bucket, changes)
+    check_beside_conversion(present, table)
+    if not _converts(present, table, bucket):
+        return with_buckets(present, table)
+    if found is None:
+        raise CallerError("conflicts was changed at the same time; repeat the command")
+    # A plan is better for an empty bucket too: its first write may have arrived since the survey.
+    if found.empty and (found.absent or not _may_plan(present)):
+        merges = not (present.buckets.properties(bucket).serialised or table.properties(bucket).serialised)
+        if merges or _is_new_table(present, bucket):
+            return with_buckets(present, table)
+    return converting(present, table, bucket)
+
+
+def _without_plan(bucket: bytes, changes: Mapping[str, str], present: ClusterMetadata) -> ClusterMetadata:
+    """The next version after `changes`, if the bucket is empty. Raises `CallerError`."""
+    table = _table(present, bucket, changes)
+    check_beside_conversion(present, table)
+    return with_buckets(present, table)
+
+
+def _switched(bucket: bytes, changes: Mapping[str, str], since: int, present: ClusterMetadata) -> ClusterMetadata:
+    """The same, for a bucket that has been `switching` since that version."""
+    return switch_ended(present, bucket, since, _without_plan(bucket, changes, present).buckets)
+
+
+def _may_plan(present: ClusterMetadata) -> bool:
+    return present.ring.transition is None
+
+
+def _is_new_table(present: ClusterMetadata, bucket: bytes) -> bool:
+    return is_for_tables(bucket) and not present.read_table().properties(bucket).serialised
+
+
+def _converts(present: ClusterMetadata, table: BucketTable, bucket: bytes) -> bool:
+    return table.properties(bucket).conflicts != present.buckets.properties(bucket).conflicts
+
+
+def _table(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:
+    """What buckets declare after `changes`. Raises `CallerError`."""
+    table = with_changes(present, bucket, changes)
+    before, after = present.buckets.properties(bucket), table.properties(bucket)
+    members = nodes_of_largest(present.ring.members)
+    known = regions_of(present.ring)
+    unknown = [region for region in after.region_names if region not in known]
+    if unknown and after != before:
+        raise CallerError(f"no region is called '{unknown[0]}'; there are: {', '.join(filter(None, known)) or 'none'}")
+    # After a force fewer members than n may be left: r and w must be free to be lowered nevertheless.
+    if after.n > members and after.n != before.n:
+        advice = f"add nodes, or choose n={members}"
+        raise CallerError(f"n={after.n} needs {after.n} nodes, and the cluster has {members}: {advice}")
+    return table

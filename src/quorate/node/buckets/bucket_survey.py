@@ -1,0 +1,80 @@
+"""Find out whether a bucket is empty, in which case `conflicts` can change without a plan
+(`node.buckets.conversion_rules`)."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import ALL_BUCKETS
+from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.hints.store import HintStore
+from quorate.dynamo.quorum.replica import Replica
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.view import ClusterView
+from quorate.net.waits import answers, pause, together
+from quorate.node.messages import SCAN_PARTITIONS_MAX, Scan, ScannedPartition, ScanPosition, Status, StatusRequest
+
+TIMEOUT_MS: Final = 1_000
+
+
+class Survey(NamedTuple):
+    absent: list[int]
+    """Members that did not answer."""
+    empty: bool | None
+    """True if the others hold no live value of the bucket. None if that is not known at the moment: hints are being
+    delivered, a replica is being filled, or the ring has just changed."""
+
+
+async def survey(
+    ports: Ports, view: ClusterView, peers: Peers, replica: Replica, hints: HintStore, bucket: bytes
+) -> Survey:
+    """Ask all members about `bucket`; for `DEFAULTS`, about all buckets."""
+    asked = [member for member in view.other_numbers if peers.usable(member)]
+    reports = await answers(peers, asked, lambda id: StatusRequest(id, TIMEOUT_MS), TIMEOUT_MS)
+    absent = [member for member in view.other_numbers if member not in reports]
+    table = view.bucket_generations
+    changed = table.changed if bucket == DEFAULTS else table.entry(bucket).changed
+    if table.keeps_several(bucket) or (view.bucket(bucket).serialised and changed > view.drained_version):
+        return Survey(absent, False)  # Other bucket generations have records that count.
+    # Hints before records: a hint that is delivered in between is then seen at least once.
+    awaiting = peers.names(list(hints.by_home))
+    for reply in reports.values():
+        awaiting += msgspec.json.decode(reply.report)["hints"]["homes"]
+    if not set(awaiting) <= set(peers.names(absent)):
+        return Survey(absent, None)
+    listed, partitions = ALL_BUCKETS if bucket == DEFAULTS else table.live(bucket), view.ring.partitions
+    scans = []
+    for first in range(0, partitions, SCAN_PARTITIONS_MAX):
+        positions = [ScanPosition(one, b"") for one in range(first, min(first + SCAN_PARTITIONS_MAX, partitions))]
+        scans.append(Scan(0, TIMEOUT_MS, view.version, listed, b"", positions, 1))
+    try:
+        for scan in scans:
+            if not _lists_nothing(scan, replica.scan(scan)):
+                return Survey(absent, False)
+            await pause(ports, 0)
+    except StorageError:
+        return Survey(absent, None)
+    found = await together(answers(peers, list(reports), partial(_numbered, scan), TIMEOUT_MS) for scan in scans)
+    answered = [
+        _lists_nothing(scan, reply.partitions)
+        for scan, replies in zip(scans, found, strict=True)
+        for reply in replies.values()
+        if reply.status == Status.OK
+    ]
+    if all(answered) and len(answered) < len(scans) * len(reports):
+        return Survey(absent, None)
+    return Survey(absent, all(answered))
+
+
+def _numbered(scan: Scan, number: int) -> Scan:
+    return replace(scan, id=number)
+
+
+def _lists_nothing(scan: Scan, found: list[ScannedPartition]) -> bool:
+    return len(found) == len(scan.positions) and all(one.complete and not one.keys for one in found)

@@ -1,0 +1,370 @@
+"""One member's part in changing `conflicts`: send all it holds of the bucket to all replicas
+(`node.buckets.conversion_rules`).
+
+The walk takes the hints first, then the records. A record that all replicas hold alike costs only its digest. Each step
+is repeated until it succeeds or the plan ends, and a restart begins the walk again.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Coroutine, Iterator
+from functools import partial, reduce
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.keyspace import bucket_prefixes, is_storage_key, prefix_end
+from quorate.base.limits import (
+    BYTES_PER_MS_MIN,
+    HOLDS_ENTRIES_MAX,
+    REQUEST_TIMEOUT_MAX_MS,
+    SCAN_CHUNK_BYTES,
+    SCAN_RECORDS_PER_OPERATION,
+)
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Space
+from quorate.base.read_only import Fence
+from quorate.dynamo.gossip.gossip import RingRank
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
+from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.dynamo.versions.record_types import Pending
+from quorate.dynamo.versions.storage import Storage
+from quorate.net.waits import Wait, admission, answer, answers, pause, run, together
+from quorate.node.buckets.conversion_rules import revives_cells, settled
+from quorate.node.buckets.revived_elements import without_revived
+from quorate.node.consensus.registers import pending_in
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.plans.bootstrap import PlanFilling
+from quorate.node.messages import HoldsAsk, Read, Status, Write
+from quorate.node.pages.layout import may_be_paged
+from quorate.node.retries.deduplication import attempts_in_doubt
+from quorate.node.retries.late_attempts import LateAttempts
+from quorate.storage.envelope import unpack
+
+log = logging.getLogger(__name__)
+
+RETRY_MS: Final = 100.0
+DISK_RETRY_MS: Final = 5_000.0
+TIMEOUT_MS: Final = 2_000
+COPIES_IN_FLIGHT_MAX: Final = 32
+CHUNK_RECORDS: Final = HOLDS_ENTRIES_MAX
+
+
+class _Copy(NamedTuple):
+    key: bytes
+    digest: int
+    body: bytes
+    is_hint: bool = False
+
+
+class _PlanEnded(Exception):
+    """The plan that a walk belongs to is over, or the node has stopped."""
+
+
+class Conversion:
+    """The walk of one node."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        fence: Fence,
+        view: ClusterView,
+        peers: Peers,
+        load: Load,
+        rings: RingKeeper,
+        storage: Storage,
+        filling: Filling,
+        plan_filling: PlanFilling,
+    ) -> None:
+        self._ports = ports
+        self._fence = fence
+        self._view = view
+        self._peers = peers
+        self._load = load
+        self._rings = rings
+        self._storage = storage
+        self._filling = filling
+        self._plan_filling = plan_filling
+        self._rank: RingRank | None = None
+        """Of the ring that began the conversion under way."""
+        self.finish_transactions: Callable[[bytes, Pending], Coroutine[Any, Any, bool]]
+        """Set by the node (`node.transactions.recovery`)."""
+        self.late_attempts: LateAttempts
+        """Set by the node too."""
+
+    def on_ring(self) -> None:
+        """Begin the walk if the ring asks for one."""
+        bucket, transition = self._view.converting, self._view.ring.transition
+        if bucket is None or transition is None:
+            self._rank = None
+            return
+        rank = (self._rings.chain.confirmed.forced, transition.began)
+        if rank not in (self._rank, self._plan_filling.filled):
+            self._rank = rank
+            run(self._walk(bucket, rank), lambda _: None)
+
+    def stop(self) -> None:
+        """Touch the store no more."""
+        self._rank = None
+
+    async def _walk(self, bucket: bytes, rank: RingRank) -> None:
+        try:
+            await self._next_turn(rank, 0)
+            while not await self._spread_store(bucket, rank):
+                await self._next_turn(rank, DISK_RETRY_MS)
+        except _PlanEnded:
+            return
+        self._plan_filling.on_converted(rank)
+
+    async def _spread_store(self, bucket: bytes, rank: RingRank) -> bool:
+        """False if the disk failed on the way. Raises `_PlanEnded`."""
+        try:
+            await self._spread_hints(rank)
+            start: bytes | None = b""
+            while start is not None:
+                copies, start = self._chunk(bucket, start)
+                await admission(self._ports, self._load.background, len(copies) // SCAN_RECORDS_PER_OPERATION)
+                await self._spread_all(await self._unsettled(copies, rank), rank)
+                await self._next_turn(rank, 0)
+        except StorageError as error:
+            log.error("the change of conflicts waits, because this node cannot read its records: %s", error)
+            return False
+        return True
+
+    async def _next_turn(self, rank: RingRank, delay_ms: float) -> None:
+        """Wait at least `delay_ms`, and until this node may send its copies. Raises `_PlanEnded`."""
+        await pause(self._ports, delay_ms)
+        while self._rank == rank and (self._fence.reason or self._filling.held_back or not self._view.serves):
+            await pause(self._ports, RETRY_MS)
+        if self._rank != rank:
+            raise _PlanEnded
+
+    def _is_converted(self, key: bytes) -> bool:
+        view = self._view
+        return is_storage_key(key, view.ring.partitions) and view.bucket_of(key).converting and not view.discards(key)
+
+    async def _spread_hints(self, rank: RingRank) -> None:
+        """Handoff leaves these hints alone: it could deliver one to a replica whose walk has passed the key."""
+        hints = self._storage.hints
+        while any(map(self._is_converted, hints.in_memory)):
+            await self._next_turn(rank, RETRY_MS)
+        for member in list(hints.by_home):
+            after = b""
+            while page := hints.page(member, after, COPIES_IN_FLIGHT_MAX):
+                after = page[-1][0]
+                found = {pair: copy for pair in page if (copy := self._copy_in_hint(*pair))}
+                await self._spread_all(list(found.values()), rank)
+                await self._next_turn(rank, 0)
+                for pair in found:
+                    hints.remove_if_unchanged(*pair)
+
+    def _copy_in_hint(self, stored_key: bytes, stored: bytes) -> _Copy | None:
+        key = split_hint_key(stored_key)[1]
+        try:
+            body = unpack_hint(stored_key, stored).body
+            decode_record(body)
+        except (DamagedRecord, msgspec.DecodeError):
+            return None  # Handoff reports and removes it.
+        return _Copy(key, 0, body, is_hint=True) if self._is_converted(key) else None
+
+    def _chunk(self, bucket: bytes, start: bytes) -> tuple[list[_Copy], bytes | None]:
+        """The next records from `start`, and where to go on; None at the end. Raises `StorageError`."""
+        self._storage.commits.flush()
+        copies: list[_Copy] = []
+        count = size_bytes = 0
+        for begin, end in self._ranges(bucket, start):
+            for key, stored in self._ports.engine.scan(Space.DATA, begin, end):
+                if count >= CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
+                    return copies, key
+                count, size_bytes = count + 1, size_bytes + len(stored)
+                if self._is_converted(key) and (copy := self._copy_in_record(key, stored)):
+                    copies.append(copy)
+            count += 1
+            if count >= CHUNK_RECORDS:
+                return copies, end
+        return copies, None
+
+    def _ranges(self, bucket: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
+        for partition in range(int.from_bytes(start[:2].ljust(2, b"\0"), "big"), self._view.ring.partitions):
+            for prefix in [partition.to_bytes(2, "big")] if bucket == DEFAULTS else bucket_prefixes(partition, bucket):
+                if start < prefix_end(prefix):
+                    yield max(start, prefix), prefix_end(prefix)
+
+    def _copy_in_record(self, key: bytes, stored: bytes) -> _Copy | None:
+        try:
+            digest, _, body = unpack(key, stored)
+            decode_record(body)
+        except DamagedRecord:
+            self._storage.records.on_damaged(key)
+            return None
+        except msgspec.DecodeError:
+            return None  # The sweep reports it.
+        return _Copy(key, digest, body)
+
+    async def _unsettled(self, copies: list[_Copy], rank: RingRank) -> list[_Copy]:
+        """The copies that some replica does not hold exactly, or that have to be rewritten."""
+        found = {copy.key: copy for copy in copies if self._must_change(copy)}
+        shared: dict[int, list[_Copy]] = {}
+        for copy in copies:
+            for member in self._view.placement_of(copy.key).keepers:
+                if member != self._ports.number:
+                    shared.setdefault(member, []).append(copy)
+        while shared:
+            replies = await together(self._held_by(member, asked) for member, asked in shared.items())
+            for member, reply in zip(list(shared), replies, strict=True):
+                if reply is not None and reply.status == Status.OK:
+                    held = frozenset(reply.places)
+                    found.update({copy.key: copy for at, copy in enumerate(shared.pop(member)) if at not in held})
+            await self._next_turn(rank, RETRY_MS if shared else 0)
+        return list(found.values())
+
+    def _must_change(self, copy: _Copy) -> bool:
+        return pending_in(copy.body) is not None or not self._is_settled(copy.key, copy.body)
+
+    def _held_by(self, member: int, copies: list[_Copy]) -> Wait[Any]:
+        entries, version = [(copy.key, copy.digest) for copy in copies], self._view.version
+        return answer(self._peers, member, lambda id: HoldsAsk(id, TIMEOUT_MS, version, entries), TIMEOUT_MS)
+
+    def _settled(self, key: bytes, body: bytes, now_ms: int) -> Record | None:
+        """The record that `body` has to become. None: it is a register, which stays as it is and keeps its ballot."""
+        bucket, record = self._view.bucket_of(key), decode_record(body)
+        if bucket.serialised and len(record.siblings) < 2:
+            return None
+        return settled(record, bucket.properties.conflicts, now_ms)
+
+    def _is_settled(self, key: bytes, body: bytes) -> bool:
+        now_ms = self._ports.clock.wall_ms()
+        record = self._settled(key, body, now_ms)
+        if record is None:
+            return True
+        return encode_record(record) == body and not revives_cells(record, now_ms) and not attempts_in_doubt(record)
+
+    async def _write_settled(self, key: bytes, body: bytes, version: int, rank: RingRank) -> bool:
+        """True if all replicas have merged what `body` has to become."""
+        now_ms, pages = self._ports.clock.wall_ms(), self._storage.pages
+        record = self._settled(key, body, now_ms)
+        if record is None:
+            return await self._write(key, body, version)
+        trimmed = await without_revived(pages, key, record, now_ms)
+        if trimmed is None or self._rank != rank:
+            return False
+        body = encode_record(trimmed)
+        if trimmed is not record and not await pages.fetched(0, key, body):  # A long merge runs in steps.
+            return False
+        return self._rank == rank and await self._write(key, body, version)
+
+    async def _spread_all(self, copies: list[_Copy], rank: RingRank) -> None:
+        while copies:
+            batch, copies = copies[:COPIES_IN_FLIGHT_MAX], copies[COPIES_IN_FLIGHT_MAX:]
+            await admission(self._ports, self._load.background, len(batch))
+            await self._next_turn(rank, 0)
+            done = await together(_started(partial(self._spread, copy, rank)) for copy in batch)
+            if not all(done):
+                copies += [copy for copy, spread in zip(batch, done, strict=True) if not spread]
+                await self._next_turn(rank, RETRY_MS)
+
+    async def _spread(self, copy: _Copy, rank: RingRank) -> bool:
+        """Merge `copy` into all replicas, and settle the result. False if that has to be repeated.
+
+        The result is read after the merge, so of two members that spread one key, at least one sees both copies.
+        """
+        key, version, copy = copy.key, self._view.version, self._refreshed(copy)
+        if self._view.bucket_of(key).serialised:
+            finished = await self._without_transactions(copy, version)
+            return finished is not None and await self._write_settled(key, finished, version, rank)
+        if not await self._write(key, encode_record(decode_record(copy.body)), version) or self._rank != rank:
+            return False
+        merged = await self._read(key, version)
+        if merged is None or self._rank != rank:
+            return False
+        if self._is_settled(key, merged):
+            return True
+        # A sibling that looks expired here may have a longer lifetime on another replica.
+        whole = await self._with_other_copies(key, merged, version)
+        if whole is None or self._rank != rank:
+            return False
+        try:
+            record, is_certain = await self.late_attempts.settled(key, decode_record(whole))
+        except StorageError:
+            return False
+        return (
+            is_certain and self._rank == rank and await self._write_settled(key, encode_record(record), version, rank)
+        )
+
+    def _refreshed(self, copy: _Copy) -> _Copy:
+        """The present form of a paged record: the pages of an earlier one may be gone. A hint keeps its pages."""
+        if copy.is_hint or not may_be_paged(copy.body):
+            return copy
+        try:
+            stored = self._storage.records.read(copy.key, remember=False)
+        except StorageError:
+            return copy
+        return copy if stored is None else _Copy(copy.key, stored[0], stored[2])
+
+    async def _with_other_copies(self, key: bytes, body: bytes, version: int) -> bytes | None:
+        """`body` merged with the records of all other replicas; None if one cannot be read now."""
+        others = [member for member in self._view.placement_of(key).keepers if member != self._ports.number]
+        found = await answers(self._peers, others, lambda id: Read(id, TIMEOUT_MS, version, key, True), TIMEOUT_MS)
+        bodies = [reply.body for reply in found.values() if reply.body]
+        if len(bodies) < len(others):
+            return None
+        pages = self._storage.pages
+        if not all(await together(pages.fetched(member, key, reply.body) for member, reply in found.items())):
+            return None
+        try:
+            return encode_record(reduce(partial(pages.synced, key), map(decode_record, [body, *bodies])))
+        except StorageError:
+            return None
+
+    async def _without_transactions(self, copy: _Copy, version: int) -> bytes | None:
+        """The register after its intent and marks are finished. The plan admits no new ones. None: try again."""
+        body: bytes | None = copy.body
+        if pending_in(copy.body) is not None:
+            body = await self._read(copy.key, version)
+        if body is not None and (pending := pending_in(body)) is not None:
+            await self.finish_transactions(copy.key, pending)
+            body = await self._read(copy.key, version)
+        return None if body is None or pending_in(body) is not None else body
+
+    async def _write(self, key: bytes, body: bytes, version: int) -> bool:
+        """True if all replicas have merged `body`."""
+        bucket = self._view.bucket_of(key)
+        keepers = bucket.placement_of(key).keepers
+        others = [member for member in keepers if member != self._ports.number]
+        timeout_ms = min(TIMEOUT_MS + len(body) // BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS)
+
+        def merge_here(resume: Callable[[bool], None]) -> None:
+            try:
+                self._storage.merge(key, body, bucket, lambda _, durable: resume(durable), None)
+            except StorageError:
+                resume(False)
+
+        if len(others) < len(keepers) and not await Wait(merge_here):
+            return False
+        found = await answers(
+            self._peers, others, lambda id: Write(id, timeout_ms, version, key, body, bucket.flags), timeout_ms
+        )
+        return all(member in found and found[member].status == Status.OK for member in others)
+
+    async def _read(self, key: bytes, version: int) -> bytes | None:
+        """The record of one replica; None if it cannot be read now."""
+        keepers = self._view.placement_of(key).keepers
+        if self._ports.number in keepers:
+            try:
+                stored = self._storage.records.read(key, remember=False)
+            except StorageError:
+                return None
+            return None if stored is None else stored[2]
+        reply = await answer(self._peers, keepers[0], lambda id: Read(id, TIMEOUT_MS, version, key, True), TIMEOUT_MS)
+        return reply.body if reply is not None and reply.body else None
+
+
+def _started(step: Callable[[], Coroutine[Any, Any, bool]]) -> Wait[bool]:
+    return Wait(lambda resume: run(step(), resume))

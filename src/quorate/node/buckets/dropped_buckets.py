@@ -1,0 +1,164 @@
+"""Removes the records of dropped bucket generations (`node.buckets.bucket_epochs`) from this node, in the background.
+
+No proof is needed, because no request reaches them again. They are removed one by one, which keeps the hash trees
+exact. A pass begins after each change of the bucket generations, and now and then for records that arrived late.
+What this node wrote while it was cut off is rescued first (`late_writes`).
+
+A dropped register may be the primary of a transaction that still has intents in other buckets, and its mark is the only
+evidence of the commit. So each node first finishes the transactions whose marks it holds. Registers are removed when
+every member reports that it has done so.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.keyspace import prefix_end
+from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
+from quorate.base.ports import Space
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.net.waits import admission, answers, pause, run, survive
+from quorate.node.buckets.bucket_ranges import first_bucket
+from quorate.node.buckets.late_writes import LateWrites
+from quorate.node.consensus.registers import pending_in
+from quorate.node.messages import DroppedAsk, DroppedReply
+from quorate.node.transactions.recovery import Recovery
+from quorate.storage.commit_queue import no_waiter
+from quorate.storage.envelope import unpack
+
+log = logging.getLogger(__name__)
+
+CHUNK_RECORDS: Final = 128
+SEEKS_PER_TURN: Final = 16
+RETRY_MS: Final = 1_000
+PASS_INTERVAL_MS: Final = 600_000
+LATE_RECORDS_MS: Final = 15_000
+"""The interval after the first pass for a change: requests that were under way may still store some records."""
+
+
+class DroppedBuckets:
+    """Of one node."""
+
+    def __init__(self, coordinator: Coordinator, recovery: Recovery) -> None:
+        self._ports = coordinator.ports
+        self._view = coordinator.view
+        self._peers = coordinator.peers
+        self._storage = coordinator.storage
+        self._fence = coordinator.fence
+        self._background = coordinator.load.background
+        self._recovery = recovery
+        self._late_writes = LateWrites(coordinator)
+        self._finished = 0
+        """This node has finished the transactions in all that was dropped up to this ring version."""
+        self._passed = (0, 0)
+        """What the last complete pass went by: `BucketGenerations.changed`, and `ClusterView.drained_version`."""
+        self._due_ms = 0.0
+        self._running = False
+        self._stopped = False
+        self._peers.dispatch.register({DroppedAsk: self._on_ask, DroppedReply: self._peers.dispatch.on_reply})
+
+    def on_ring(self) -> None:
+        """Call at the start, and with each ring. Passes begin once the cluster has bucket generations."""
+        self._late_writes.on_ring()
+        if self._view.has_bucket_generations and not self._running:
+            self._running = True
+            run(self._for_ever(), lambda _: None)
+
+    def stop(self) -> None:
+        self._stopped = True
+        self._late_writes.stop()
+
+    def _on_ask(self, member: int, message: DroppedAsk, age_ms: float) -> None:
+        self._ports.transport.send(member, DroppedReply(message.id, self._finished))
+
+    async def _for_ever(self) -> None:
+        await pause(self._ports, 0)
+        while not self._stopped:
+            if self._view.serves and not self._fence.broken:
+                await survive(self._ports, self._look())
+            await pause(self._ports, RETRY_MS)
+
+    async def _look(self) -> None:
+        view, now_ms = self._view, self._ports.clock.monotonic_ms()
+        if view.has_registers and view.drained_version < self._finished:
+            await self._ask_members()
+        state = (view.bucket_generations.changed, view.drained_version)
+        if state == self._passed and now_ms < self._due_ms:
+            return
+        try:
+            if await self._pass():
+                interval_ms = PASS_INTERVAL_MS if state == self._passed else LATE_RECORDS_MS
+                self._due_ms = self._ports.clock.monotonic_ms() + interval_ms
+                self._passed, self._finished = state, state[0]
+        except StorageError as error:
+            log.error("cannot remove the records of a deleted bucket: %s", error)
+
+    async def _ask_members(self) -> None:
+        members = self._view.other_numbers
+        if all(map(self._peers.usable, members)):
+            found = await answers(self._peers, members, DroppedAsk, RETRY_MS)
+            if len(found) == len(members):
+                finished = min([self._finished, *(reply.finished for reply in found.values())])
+                self._view.drained_version = max(self._view.drained_version, finished)
+
+    async def _pass(self) -> bool:
+        """Visit each range of a dropped bucket generation. False if one has to stay for now."""
+        start, end = b"", self._view.ring.partitions.to_bytes(2, "big")
+        complete, seeks = True, 0
+        self._storage.commits.flush()
+        while not self._stopped and (prefix := first_bucket(self._ports.engine, start, end)):
+            start = prefix_end(prefix)
+            if self._view.bucket_generations.is_dropped(prefix[3:]):
+                complete &= await self._clear(prefix)
+            seeks += 1
+            if seeks % SEEKS_PER_TURN == 0:
+                await admission(self._ports, self._background, 1)
+                await pause(self._ports, 0)
+        return complete
+
+    async def _clear(self, prefix: bytes) -> bool:
+        start, complete = prefix, True
+        while not self._stopped and (chunk := self._chunk(start, prefix_end(prefix))):
+            if self._storage.lone_spans.holds(prefix):
+                return False
+            if self._view.discards(prefix):
+                for key, _ in chunk:
+                    self._remove(key)
+            else:
+                for key, stored in chunk:
+                    complete &= await self._finish_transactions(key, stored)
+            start = chunk[-1][0] + b"\0"
+            await admission(self._ports, self._background, 1 + len(chunk) // SCAN_RECORDS_PER_OPERATION)
+            await pause(self._ports, 0)
+        return complete
+
+    def _chunk(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
+        found, size_bytes = [], 0
+        for key, stored in self._ports.engine.scan(Space.DATA, start, end):
+            found.append((key, stored))
+            size_bytes += len(stored)
+            if len(found) >= CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
+                break
+        return found
+
+    def _remove(self, key: bytes) -> None:
+        storage = self._storage
+        storage.registers.open.pop(key, None)
+        try:
+            stored = storage.records.read(key)
+        except DamagedRecord:
+            storage.records.remove_damaged(key)
+            return
+        if stored is not None and storage.records.remove(key, stored[0], no_waiter, None):
+            self._ports.count("dropped_records_removed")
+
+    async def _finish_transactions(self, key: bytes, stored: bytes) -> bool:
+        try:
+            pending = pending_in(unpack(key, stored)[2])
+        except (DamagedRecord, msgspec.DecodeError):
+            return True  # If it has a mark that counts, so has another replica.
+        return pending is None or await self._recovery.resolve_marked(key, pending.marks)

@@ -1,0 +1,256 @@
+"""Deleting, staging and swapping buckets: each is one decision of the members (`node.buckets.bucket_epochs`).
+
+The reply comes when all members in reach use the new ring. A member that is away adopts it when it reconnects, before
+any other member accepts a request from it. Until then it may accept writes in the retired bucket generation. So a
+client's flush needs all members, and an admin's change is refused unless `node.buckets.late_write_rules` covers those
+that are away.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
+from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.ring.buckets import DEFAULTS, is_read_only, majority
+from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.dynamo.ring.ring import shown_region
+from quorate.dynamo.ring.view import BucketView, ClusterView
+from quorate.dynamo.versions.storage import Storage
+from quorate.net.waits import Wait, answers, pause, run
+from quorate.node.buckets.bucket_epochs import BucketGenerations
+from quorate.node.buckets.late_write_rules import REPLY_DELAY_MS, could_acknowledge
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.paxos.decisions import RingDecisions
+from quorate.node.membership.plans.obstacles import no_majority
+from quorate.node.messages import StandingAsk, StatusRequest
+from quorate.node.restore.write_holds import WriteHolds
+from quorate.node.store import Admin, BucketGenerationStep, Failure
+from quorate.node.transactions.partial_transactions import LostDisks
+from quorate.node.transactions.trace_survey import TraceSurvey
+
+CHANGED: Final = "the bucket has been deleted or replaced in the meantime"
+COULD_WRITE: Final = (
+    "nothing was changed: the members that are out of reach could still acknowledge writes, which this change would "
+    "lose. Start them, or repeat the command with --force if they are stopped"
+)
+ASK_TIMEOUT_MS: Final = 1_500
+ASK_INTERVAL_MS: Final = 20
+ADOPTED_WITHIN_MS: Final = 3_000
+
+Reply = Callable[[Admin | Failure], None]
+Change = Callable[[ClusterMetadata, int], BucketGenerations]
+"""change(present metadata, next ring version) raises `CallerError`"""
+
+
+class BucketGenerationChanges:
+    """The bucket generations of this cluster, changed from this node."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        view: ClusterView,
+        peers: Peers,
+        rings: RingKeeper,
+        decisions: RingDecisions,
+        storage: Storage,
+        traces: TraceSurvey,
+    ) -> None:
+        self._traces = traces
+        self._ports = ports
+        self._view = view
+        self._peers = peers
+        self._rings = rings
+        self._decisions = decisions
+        self._hints = storage.hints
+
+    def delete(self, buckets: Sequence[bytes], reply: Reply, if_live: int | None = None, force: bool = False) -> None:
+        """See `node.store.ClusterAdmin.delete_buckets`."""
+
+        def deleted(present: ClusterMetadata, version: int) -> BucketGenerations:
+            table = present.bucket_generations
+            if if_live is not None and any(table.entry(name).live != if_live for name in buckets):
+                raise CallerError(CHANGED)
+            return table.deleted(buckets, version, _spared(present, buckets))
+
+        run(self._decided(buckets, deleted, force), reply)
+
+    def flush(self, holds: WriteHolds, buckets: Sequence[bytes], reply: Reply) -> None:
+        """See `node.store.ClusterAdmin.flush_buckets`."""
+
+        def flushed(present: ClusterMetadata, version: int) -> BucketGenerations:
+            return present.bucket_generations.flushed(buckets, version, _spared(present, buckets))
+
+        async def everywhere() -> Admin | Failure:
+            if missing := await self._away():
+                return self._peers.failure("unavailable", "not every member can be reached", missing)
+            if holds.holds_any(buckets):
+                return Failure("unavailable", "a backup is being restored")
+            result = await self._decided(buckets, flushed)
+            if isinstance(result, Admin) and result.document["unreached"]:
+                return Failure("unknown", f"the flush has not reached {', '.join(result.document['unreached'])} yet")
+            return result
+
+        run(everywhere(), reply)
+
+    async def _away(self) -> list[int]:
+        found = await self._ring_versions([*filter(self._peers.usable, self._view.other_numbers)])
+        return [member for member in self._view.other_numbers if member not in found]
+
+    async def _ring_versions(self, members: list[int]) -> dict[int, int]:
+        """Of those that answer."""
+        found = await answers(self._peers, members, StandingAsk, ASK_TIMEOUT_MS)
+        return {member: answer.confirmed[1] for member, answer in found.items()}
+
+    def take(self, bucket: bytes, step: BucketGenerationStep, staged: int, reply: Reply, force: bool = False) -> None:
+        """See `node.store.ClusterAdmin.change_bucket_generation`."""
+        lost = LostDisks()
+
+        def changed(present: ClusterMetadata, version: int) -> BucketGenerations:
+            table = present.bucket_generations
+            match step:
+                case "stage":
+                    return table.with_staged(bucket, version)
+                case "swap":
+                    return table.swapped_in(bucket, staged, version)
+                case "cancel":
+                    return table.without_staged(bucket, staged, version)
+                case "rollback" if staged and table.entry(bucket).changed != staged:
+                    raise CallerError(CHANGED)
+                case "rollback":
+                    return _unless_partial(present, table.rolled_back(bucket, version), lost)
+                case "prune":
+                    return table.without_previous(bucket, version)
+
+        async def taken() -> Admin | Failure:
+            nonlocal lost
+            if step == "rollback":
+                lost = await Wait(self._traces.lost_disks)
+            if self._view.region_of and step in ("stage", "swap"):
+                failure = self._region_away(bucket) or (await self._region_behind() if step == "swap" else None)
+                if failure is not None:
+                    return failure
+            return await self._decided([bucket], changed, force or step in ("cancel", "prune"))
+
+        run(taken(), reply)
+
+    def _region_away(self, bucket: bytes) -> Failure | None:
+        """Only its own region acknowledges a staged write. Another would show half a load until it has the rest."""
+        view = self._view
+        placements = [placement for one in view.listed(bucket) for placement in one.placements]
+        keepers = sorted({member for placement in placements for member in placement.keepers})
+        reached = {view.region, *(view.region_of.get(member) for member in keepers if self._peers.usable(member))}
+        if away := [member for member in keepers if view.region_of.get(member) not in reached]:
+            region = shown_region(view.region_of[away[0]])
+            return self._peers.failure("unavailable", f"a load needs every region, and {region} is not in reach", away)
+        return None
+
+    async def _region_behind(self) -> Failure | None:
+        """A failure while any member has hints to deliver to another region."""
+        view, peers = self._view, self._peers
+        members = [*filter(peers.usable, view.other_numbers)]
+        reports = await answers(peers, members, lambda number: StatusRequest(number, ASK_TIMEOUT_MS), ASK_TIMEOUT_MS)
+        owed = {member: msgspec.json.decode(reply.report)["hints"]["homes"] for member, reply in reports.items()}
+        owed[self._ports.number] = peers.names(list(self._hints.by_home))
+        behind = [
+            member
+            for member in (self._ports.number, *members)
+            for holder, names in owed.items()
+            if view.region_of.get(holder) != view.region_of.get(member) and view.names.get(member) in names
+        ]
+        if behind:
+            return peers.failure("unavailable", "another region is still receiving the load", sorted(set(behind)))
+        return None
+
+    async def _decided(self, buckets: Sequence[bytes], change: Change, force: bool = False) -> Admin | Failure:
+        view = self._view
+        before = decided = view.bucket_generations
+
+        def following(present: ClusterMetadata) -> ClusterMetadata:
+            nonlocal before, decided
+            version = present.ring.version + 1
+            before, decided = present.bucket_generations, change(present, version)
+            return replace(present, ring=replace(present.ring, version=version), used_bucket_generations=decided)
+
+        if not view.serves:
+            return Failure("unavailable", self._rings.why_not_serving)
+        try:
+            for name in buckets:
+                if name != ALL_BUCKETS:
+                    check_bucket_name(name)
+            following(view.metadata)
+        except CallerError as error:
+            return Failure("caller", str(error))
+        if failure := await no_majority(self._ports, self._peers, self._rings):
+            return failure
+        away = await self._away()
+        if away and not force and could_acknowledge(away, _write_quorums(view, buckets)):
+            return self._peers.failure("unavailable", COULD_WRITE, away)
+        if failure := await self._decisions.decided(following):
+            return failure
+        if behind := await self._behind(decided.changed, away):
+            return self._peers.failure("unknown", "the change is decided, but not in effect everywhere yet", behind)
+        replaced = [name for name in buckets if name == ALL_BUCKETS or before.live(name) != decided.live(name)]
+        if away and any(name == ALL_BUCKETS or not view.bucket(name).serialised for name in replaced):
+            await pause(self._ports, REPLY_DELAY_MS)
+        document = _document(decided, buckets[0] if buckets else ALL_BUCKETS)
+        return Admin({**document, "unreached": self._peers.names(away)})
+
+    async def _behind(self, version: int, away: list[int]) -> list[int]:
+        """Wait until all members but those `away` use the ring `version`. Returns those that do not in time."""
+        ends_ms = self._ports.clock.monotonic_ms() + ADOPTED_WITHIN_MS
+        behind = [member for member in self._view.other_numbers if member not in away]
+        while True:
+            found = await self._ring_versions(behind)
+            behind = [member for member in behind if found.get(member, 0) < version]
+            if not behind or self._ports.clock.monotonic_ms() >= ends_ms:
+                return behind
+            await pause(self._ports, ASK_INTERVAL_MS)
+
+
+def _write_quorums(view: ClusterView, buckets: Sequence[bytes]) -> Iterator[tuple[Sequence[int], int]]:
+    """Each group of members that can acknowledge a write to one of the buckets, and how many of them it takes.
+
+    The bucket's `w` does not matter: a request may ask for less. One member alone rescues its writes, if it has another
+    in its region to ask.
+    """
+    names = [DEFAULTS, *view.named()] if ALL_BUCKETS in buckets else buckets
+    kinds: dict[object, BucketView] = {(one.scheme, one.serialised): one for one in map(view.bucket, names)}
+    for bucket in kinds.values():
+        if bucket.serialised:
+            sides = dict.fromkeys([side for one in bucket.placements for side in one.sides or (one.replicas,)])
+            yield from [(side, majority(len(side))) for side in sides]
+            continue
+        # Any member of a region can be a fallback there.
+        regions = [view.region_of.get(member) for one in bucket.placements for member in one.keepers]
+        for region in dict.fromkeys(regions):
+            members = [member for member in view.names if view.region_of.get(member) == region]
+            yield members, min(2, len(members))
+
+
+def _unless_partial(present: ClusterMetadata, table: BucketGenerations, lost: LostDisks) -> BucketGenerations:
+    """`table`. Raises `CallerError` if it returns to keys that may have half a transaction since disks were `lost`."""
+    if lost.emptied:
+        after = lost.exposure(replace(present, used_bucket_generations=table))
+        if not set(after.buckets) <= set(lost.exposure(present).buckets):
+            raise CallerError(f"nothing was changed: {lost.notice(present)}")
+    return table
+
+
+def _spared(present: ClusterMetadata, buckets: Sequence[bytes]) -> list[bytes]:
+    """The read-only buckets. Raises `CallerError` if `buckets` names one."""
+    read_only = [name for name, settings in present.buckets.buckets.items() if settings.read_only]
+    if named := [name for name in read_only if name in buckets]:
+        raise CallerError(is_read_only(named[0]))
+    return read_only
+
+
+def _document(table: BucketGenerations, bucket: bytes) -> dict[str, Any]:
+    entry = table.entry(bucket)
+    return {"live": entry.live, "previous": entry.previous, "staged": entry.staged}

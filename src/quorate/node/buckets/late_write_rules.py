@@ -1,0 +1,127 @@
+"""Late writes: those that a cut-off member acknowledges in a bucket generation which the others have already retired.
+
+One node alone must accept a write with w=1, and the others cannot tell that node from one that is down. So a bucket may
+be deleted or replaced while one member of a region is away, and that member rescues its own late writes:
+
+1. A write with w=1 needs a recent answer from another member of the region, the *contact*. The command replies only
+   when contacts from before the change have run out, so a write with contact began before that reply.
+2. A write without contact is *lone*. It is stored together with a `Span`, and under a new actor, so that partial sums
+   and HyperLogLogs hold only lone additions (`node.buckets.lone_spans`).
+3. With its next contact, the member copies the lone writes from retired bucket generations into the live ones
+   (`node.buckets.late_writes`). They count as concurrent with the keys there, and replace none.
+
+It leaves out a span that provably ended before the change. That compares two durations, each measured on one machine,
+so clocks need not agree. Without proof the writes stay, as they would after a DEL that could not see them.
+
+Two members that are away could acknowledge writes together, so the command is then refused (`could_acknowledge`).
+
+Rejected: comparing times of day (a slow clock loses writes); taking a refused connection as proof that a member is
+stopped (it can start again while it is still cut off).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+from xxhash import xxh3_64_intdigest
+
+from quorate.dynamo.versions.actor import member_of, memberless_actor
+from quorate.dynamo.versions.record_types import Actor, Cells, Record
+from quorate.node.crdt.elements import MARK
+from quorate.node.crdt.merge import place_of
+from quorate.node.crdt.sums import counting_marks, without_marked
+from quorate.node.pages import layout
+from quorate.node.pages.page_set import PageSet
+
+CONTACT_MS: Final = 700
+"""How long an answer counts as contact, from the moment of asking."""
+REPLY_DELAY_MS: Final = 800
+"""How long a command waits after the change if a member is away."""
+SPAN_MS: Final = 200
+SPANS_MAX: Final = 64
+_DRIFT: Final = 0.001
+"""By how much the rates of two clocks may differ."""
+
+
+class Span(msgspec.Struct, frozen=True, array_like=True):
+    """A time in which a member began lone writes."""
+
+    first_actor: int
+    first_time: int
+    """Its events have at least this actor and this HLC time."""
+    ring_version: int
+    staged: list[int]
+    """The bucket generations that were staged. Their rows must not become live."""
+    ends_monotonic_ms: float
+    ends_wall_ms: int
+
+    def is_before(self, change_age_ms: float, monotonic_ms: float, wall_ms: int) -> bool:
+        """True if it ended before the reply to a change that is at most `change_age_ms` old.
+
+        The wall clock can jump, and the monotonic one begins anew after a reboot. So both have to show this.
+        """
+        age_ms = min(monotonic_ms - self.ends_monotonic_ms, wall_ms - self.ends_wall_ms)
+        return age_ms > change_age_ms * (1 + _DRIFT) - REPLY_DELAY_MS / 2
+
+
+def joined(spans: Sequence[Span]) -> Span:
+    """One span that covers these, which are in the order of their beginnings."""
+    return replace(
+        spans[-1],
+        first_actor=min(one.first_actor for one in spans),
+        first_time=min(one.first_time for one in spans),
+        ring_version=min(one.ring_version for one in spans),
+        staged=sorted(set(spans[0].staged).intersection(*[one.staged for one in spans])),
+    )
+
+
+def thinned(spans: list[Span]) -> list[Span]:
+    """If there are too many, join the two neighbours that are shortest together."""
+    if len(spans) <= SPANS_MAX:
+        return spans
+    at = min(range(1, len(spans) - 1), key=lambda at: abs(spans[at + 1].ends_wall_ms - spans[at - 1].ends_wall_ms))
+    return [*spans[:at], joined(spans[at : at + 2]), *spans[at + 2 :]]
+
+
+def could_acknowledge(away: Collection[int], groups: Iterable[tuple[Collection[int], int]]) -> bool:
+    """True if `away` has enough members of any group. Each group comes with the number that a write needs."""
+    return any(sum(member in away for member in members) >= needed for members, needed in groups)
+
+
+def written_in(span: Span, pages: PageSet, record: Record, bucket_generation: int) -> Record | None:
+    """What was written to `record` from the beginning of `span` on; None: nothing. Raises `PagesMissing`.
+
+    The events get other actors. Their own would cover earlier events, which a restore may have made live again.
+    """
+    actors: dict[Actor, Actor] = {
+        actor: memberless_actor(xxh3_64_intdigest(b"%d %d" % (actor, bucket_generation)))
+        for actor in record.clock
+        if actor >= span.first_actor and member_of(actor) == member_of(span.first_actor)
+    }
+    if not actors:
+        return None
+    time = span.first_time
+    siblings = [
+        replace(one, actor=actors[one.actor]) for one in record.siblings if one.actor in actors and one.time >= time
+    ]
+    cells = [
+        replace(one, actor=actors[one.actor])
+        for one in _cells_since(pages, record, time)
+        if one.actor in actors and one.time >= time and one.name[:1] != MARK
+    ]
+    if not siblings and not cells:
+        return None
+    clock = {new: record.clock[actor] for actor, new in actors.items()}
+    return Record(clock, sorted(siblings, key=lambda one: one.dot), tuple(sorted(cells, key=place_of)))
+
+
+def _cells_since(pages: PageSet, record: Record, time: int) -> Cells:
+    """At least the cells from `time` on, with the resets subtracted from their sums."""
+    cells = record.cells
+    if layout.is_paged(record):
+        others, trees = layout.split(pages, cells, 0)
+        cells = layout.joined(others, [cell for top in trees.values() for cell in layout.cells_since(pages, top, time)])
+    return without_marked(cells, counting_marks(cells, 0))

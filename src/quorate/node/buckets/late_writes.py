@@ -1,0 +1,267 @@
+"""Copies this node's late writes from retired bucket generations into the live ones (`node.buckets.late_write_rules`).
+
+It reads the hints first, which usually hold them all, and then the records: a crash may have come before a hint was
+stored. Both stay until it has finished (`LoneSpans.holds`). Copying a write again changes nothing.
+
+It also answers the other members, with the time since this node adopted each bucket's live bucket generation.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, Overloaded, StorageError
+from quorate.base.keyspace import (
+    ALL_BUCKETS,
+    bucket_generation_of,
+    bucket_name,
+    is_storage_key,
+    prefix_end,
+    split_storage_key,
+    storage_key,
+)
+from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
+from quorate.base.ports import Space
+from quorate.dynamo.hints.hint import record_of, split_hint_key, unpack_hint
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.net.waits import admission, answers, pause, run, survive
+from quorate.node.buckets.bucket_epochs import ENTRIES_MAX, BucketGenerations
+from quorate.node.buckets.bucket_ranges import first_bucket
+from quorate.node.buckets.late_write_rules import Span, joined, written_in
+from quorate.node.messages import ContactAsk, ContactReply
+from quorate.node.pages.missing import PagesMissing
+from quorate.node.pages.partial_records import paged_if_large
+from quorate.storage.envelope import unpack
+
+log = logging.getLogger(__name__)
+
+LOOK_INTERVAL_MS: Final = 100
+ASK_TIMEOUT_MS: Final = 1_000
+CHUNK_RECORDS: Final = 128
+BUCKETS_REMEMBERED_MAX: Final = 4_096
+
+
+class LateWrites:
+    """Of one node."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        self._ports = coordinator.ports
+        self._view = coordinator.view
+        self._spans = coordinator.storage.lone_spans
+        self._table: BucketGenerations | None = None
+        """None until the node serves: an old or empty store adopts rings that were decided long ago."""
+        self._live_since_ms: dict[bytes, float | None] = {}
+        """By bucket, and `ALL_BUCKETS` for the others. None: since before this process began."""
+        self._started = False
+        self._running = False
+        self._stopped = False
+        coordinator.lone_writes.on_lone_write = self._wake
+        coordinator.peers.dispatch.register(
+            {ContactAsk: self._on_ask, ContactReply: coordinator.peers.dispatch.on_reply}
+        )
+
+    def _start(self) -> None:
+        if self._view.serves:
+            self._table = self._view.bucket_generations
+            self._wake()
+        elif not self._stopped:
+            self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._start)
+
+    def _wake(self) -> None:
+        if self._spans.exist and not self._running:
+            self._running = True
+            run(self._while_needed(), lambda _: None)
+
+    def stop(self) -> None:
+        self._stopped = True
+
+    def on_ring(self) -> None:
+        if not self._started:
+            self._started = True
+            self._start()
+        self._spans.end_span()
+        before, table = self._table, self._view.bucket_generations
+        self._table = table if self._view.serves else None
+        if before is None or before.changed == table.changed:
+            return
+        now_ms = self._ports.clock.monotonic_ms()
+        found = {
+            name: self._since_ms(name) if before.entry(name).live == table.entry(name).live else now_ms
+            for name in (ALL_BUCKETS, *before.buckets, *table.buckets, *self._live_since_ms)
+        }
+        own = {name: since_ms for name, since_ms in found.items() if since_ms != found[ALL_BUCKETS]}
+        self._live_since_ms = {ALL_BUCKETS: found[ALL_BUCKETS], **own} if len(own) <= 2 * ENTRIES_MAX else {}
+
+    def _since_ms(self, name: bytes) -> float | None:
+        return self._live_since_ms.get(name, self._live_since_ms.get(ALL_BUCKETS))
+
+    def _on_ask(self, member: int, message: ContactAsk, age_ms: float) -> None:
+        if self._view.serves:
+            since_ms = self._since_ms(message.bucket)
+            live_ms = None if since_ms is None else 1 + int(self._ports.clock.monotonic_ms() - since_ms)
+            self._coordinator.peers.send(
+                member, ContactReply(message.id, self._view.bucket_generations.changed, live_ms)
+            )
+
+    async def _while_needed(self) -> None:
+        coordinator = self._coordinator
+        while self._spans.exist and not self._stopped:
+            await pause(self._ports, LOOK_INTERVAL_MS)
+            if self._stopped or coordinator.fence.broken or not self._view.serves:
+                continue
+            if not coordinator.lone_writes.has_contact():
+                coordinator.lone_writes.renew()
+            elif not coordinator.filling.held_back:
+                await survive(self._ports, self._settle())
+        self._running = False
+
+    async def _settle(self) -> None:
+        try:
+            await _Rescue(self._coordinator, self._spans.take(), lambda: self._stopped).run()
+        except (StorageError, Overloaded, _Interrupted) as error:
+            log.warning("the writes that this node accepted while cut off are not copied yet: %s", error)
+            await pause(self._ports, ASK_TIMEOUT_MS)
+        else:
+            self._spans.forget_taken()
+
+
+class _Interrupted(Exception):
+    pass
+
+
+class _Rescue:
+    """One pass. It keeps to the ring of its beginning: a later change also deletes what the pass has copied."""
+
+    def __init__(self, coordinator: Coordinator, spans: list[Span], is_stopped: Callable[[], bool]) -> None:
+        self._coordinator = coordinator
+        self._ports = coordinator.ports
+        self._storage = coordinator.storage
+        self._table: BucketGenerations = coordinator.view.bucket_generations
+        self._spans = spans
+        self._is_stopped = is_stopped
+        self._late: dict[bytes, Span | None] = {}
+        """By stored bucket."""
+
+    async def run(self) -> None:
+        """Raises `StorageError`, `Overloaded`, `_Interrupted`."""
+        if all(span.ring_version >= self._table.changed for span in self._spans):
+            return
+        for replica in list(self._storage.hints.by_home):
+            await self._copy_hints(replica)
+        self._storage.commits.flush()
+        start, end = b"", self._coordinator.view.ring.partitions.to_bytes(2, "big")
+        while prefix := first_bucket(self._ports.engine, start, end):
+            start = prefix_end(prefix)
+            if (span := await self._late_span(prefix[3:])) is not None:
+                await self._copy_records(prefix, span)
+            await self._rest(0)
+
+    async def _copy_hints(self, replica: int) -> None:
+        after = b""
+        while page := self._storage.hints.page(replica, after, CHUNK_RECORDS):
+            for after, stored in page:
+                key = split_hint_key(after)[1]
+                is_key = is_storage_key(key, self._coordinator.view.ring.partitions)
+                if is_key and (span := await self._late_span(split_storage_key(key)[1])) is not None:
+                    self._copy(key, partial(_of_hint, after, stored), span)
+            await self._rest(1 + len(page) // SCAN_RECORDS_PER_OPERATION)
+
+    async def _copy_records(self, prefix: bytes, span: Span) -> None:
+        start = prefix
+        while chunk := list(islice(self._records(start, prefix_end(prefix)), CHUNK_RECORDS)):
+            for key, stored in chunk:
+                self._copy(key, partial(_of_record, key, stored), span)
+            start = chunk[-1][0] + b"\0"
+            await self._rest(1 + len(chunk) // SCAN_RECORDS_PER_OPERATION)
+
+    def _records(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        size_bytes = 0
+        for key, stored in self._ports.engine.scan(Space.DATA, start, end):
+            yield key, stored
+            size_bytes += len(stored)
+            if size_bytes >= SCAN_CHUNK_BYTES:
+                return
+
+    async def _rest(self, operations: int) -> None:
+        await admission(self._ports, self._coordinator.load.background, operations)
+        await pause(self._ports, 0)
+        self._check_running()
+
+    def _check_running(self) -> None:
+        if self._is_stopped():
+            raise _Interrupted("the node is stopping")
+
+    async def _late_span(self, stored: bytes) -> Span | None:
+        """The span that covers all late writes to this stored bucket; None: there are none."""
+        if not self._table.is_retired(stored) or self._coordinator.view.bucket(stored).serialised:
+            return None
+        if stored not in self._late:
+            name, number = bucket_name(stored), bucket_generation_of(stored)
+            changed = self._table.entry(name).changed
+            spans = [span for span in self._spans if span.ring_version < changed and number not in span.staged]
+            if spans and (age_ms := await self._age_of_change(name)) is not None:
+                clock = self._ports.clock
+                spans = [span for span in spans if not span.is_before(age_ms, clock.monotonic_ms(), clock.wall_ms())]
+            if len(self._late) >= BUCKETS_REMEMBERED_MAX:
+                self._late.clear()
+            self._late[stored] = joined(spans) if spans else None
+        return self._late[stored]
+
+    async def _age_of_change(self, name: bytes) -> float | None:
+        """At most how long ago the bucket got its live bucket generation; None: no member can tell."""
+        coordinator, clock = self._coordinator, self._ports.clock
+        asked_ms, members = clock.monotonic_ms(), coordinator.lone_writes.to_ask()
+        found = await answers(coordinator.peers, members, partial(ContactAsk, bucket=name), ASK_TIMEOUT_MS)
+        self._check_running()
+        if not found and coordinator.lone_writes.neighbours():
+            raise _Interrupted("no other member answers")
+        if any(reply.changed > self._table.changed for reply in found.values()):
+            raise _Interrupted("the buckets have changed again")
+        ages_ms: list[int] = [
+            reply.live_ms
+            for reply in found.values()
+            if reply.changed == self._table.changed and reply.live_ms is not None
+        ]
+        return max(ages_ms) + clock.monotonic_ms() - asked_ms if ages_ms else None
+
+    def _copy(self, key: bytes, read: Callable[[], Record], span: Span) -> None:
+        """Store the late writes of a record here, and as hints for the other replicas."""
+        storage, (partition, stored, own_key) = self._storage, split_storage_key(key)
+        try:
+            late = written_in(span, storage.pages.of(key), read(), bucket_generation_of(stored))
+        except (DamagedRecord, PagesMissing, msgspec.DecodeError) as error:
+            log.error("cannot look for late writes in key %r: %s", key, error)
+            return
+        if late is None:
+            return
+        live_key = storage_key(partition, self._table.live(bucket_name(stored)), own_key)
+        bucket, pages = self._coordinator.view.bucket(stored), storage.pages.of(live_key)
+        late = paged_if_large(pages, late, self._ports.options.page_fanout)
+        storage.pages.commit(pages, late)
+        body, placement = encode_record(late), bucket.placements[partition]
+        if placement.stores:
+            storage.merge(live_key, body, bucket, lambda argument, durable: None, None)
+        try:
+            for replica in placement.keepers:
+                if replica != self._ports.number:
+                    storage.hints.keep(replica, live_key, body, bucket.flags, 0)
+        except Overloaded:
+            if not placement.stores:  # Otherwise anti-entropy delivers it.
+                raise
+        self._ports.count("late_writes_kept")
+
+
+def _of_hint(stored_key: bytes, stored: bytes) -> Record:
+    return record_of(stored_key, unpack_hint(stored_key, stored))
+
+
+def _of_record(key: bytes, stored: bytes) -> Record:
+    return decode_record(unpack(key, stored)[2])

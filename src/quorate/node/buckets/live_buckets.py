@@ -1,0 +1,167 @@
+"""Directs clients' requests to the live bucket generation (`node.buckets.bucket_epochs`).
+
+A request arrives with a bucket's name, and continues with the stored bucket. If that is retired while the request is
+under way, a read starts again in the live one. So does a write that has done nothing yet. A write that may have been
+stored ends as unknown: repeating it could bring back a value that was deleted with its bucket. A write to one
+of DynamoDB's tables never starts again: it would put an item of the deleted table into the next one of that name.
+
+The steps of a transaction stay in their bucket generation, so that an intent always finds its primary.
+
+A write waits while its bucket is closed (`node.buckets.vacant_buckets`).
+
+The coordinator calls this only for a read-only bucket, or in a cluster that has deleted or replaced a bucket.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
+
+from quorate.base.keyspace import bucket_name, is_same_key, key_hash, split_storage_key, storage_key
+from quorate.dynamo.ring.buckets import is_read_only
+from quorate.dynamo.versions.record import Context
+from quorate.node.buckets.table_names import BUCKET_PREFIX
+from quorate.node.crdt.changes import IF_UNCHANGED
+from quorate.node.leases.lease_table import takes_data
+from quorate.node.store import Failure, GetRequest, PutRequest
+from quorate.node.transactions.protocol import COMMIT, GUARD, NO_VERSION, PREPARE, RESERVE, is_ordinary
+
+if TYPE_CHECKING:
+    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.crdt.key_queues import WaitingRequest
+
+Reply = Callable[[Any], None]
+
+RETIRED: Final = "the bucket has just been deleted or replaced"
+RING_DELAY_MS: Final = 50
+"""How long a write waits for the ring by which another node has refused it."""
+CLOSED_WAIT_MS: Final = 2_000
+
+
+def is_refusal(result: object) -> bool:
+    """True if a request did nothing because its bucket generation is retired."""
+    return isinstance(result, Failure) and result.kind == "unavailable" and result.message == RETIRED
+
+
+def _needs_live(request: GetRequest | PutRequest) -> bool:
+    """False for the steps that finish a transaction."""
+    step = request.step if isinstance(request, PutRequest) else None
+    return step is None or is_ordinary(step) or step.action in (PREPARE, GUARD, COMMIT, RESERVE)
+
+
+def _begins_a_write(put: PutRequest) -> bool:
+    """False for the steps that settle a take (`doubts`), and for an inquiry, whose condition never holds."""
+    if put.taker is not None and not takes_data(put.changes):
+        return False
+    if put.step is not None and not is_ordinary(put.step):
+        return put.step.action in (PREPARE, COMMIT)
+    is_never_met = put.condition == IF_UNCHANGED and put.context is not None and put.context.clock == NO_VERSION
+    return put.delivery is None or not is_never_met
+
+
+class LiveBuckets:
+    """Of one coordinator."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        self._view = coordinator.view
+
+    def of_get(self, request: GetRequest) -> GetRequest:
+        stored = self._view.bucket_generations.read_as(request.bucket)
+        return request if stored is request.bucket else replace(request, bucket=stored)
+
+    def of_put(self, request: PutRequest, reply: Reply, remaining_ms: int) -> tuple[PutRequest, Reply] | None:
+        """The put to coordinate, and its callback. None: it is refused, and has its reply."""
+        table = self._view.bucket_generations
+        if not _needs_live(request):
+            return request, reply
+        if table.closed and table.is_closed(request.bucket):
+            self._when_open(request, reply, remaining_ms)
+            return None
+        if not table.is_retired(request.bucket):
+            return self._with_own_context(request), reply
+        may_be_done = request.delivery is not None and request.delivery.attempt > 0
+        is_table = request.bucket.startswith(BUCKET_PREFIX)
+        stays = may_be_done or (is_table and (remaining_ms > 0 or request.delivery is not None))
+        if stays or not is_ordinary(request.step) or request.bucket != bucket_name(request.bucket):
+            reply(Failure("unavailable", RETIRED))
+            return None
+        live = replace(request, bucket=table.live(request.bucket))
+        if not is_table:
+            reply = partial(self._on_put, request, live.bucket, reply, remaining_ms, True)
+        return self._with_own_context(live), reply
+
+    def _when_open(self, request: PutRequest, reply: Reply, remaining_ms: int) -> None:
+        """Start the write again with the next ring. Only a client's own request waits, and not for long."""
+        coordinator, waits = self._coordinator, True
+
+        def end(is_newer: bool) -> None:
+            nonlocal waits
+            if waits:
+                waits = False
+                if is_newer:
+                    coordinator.put(request, reply)
+                else:
+                    reply(Failure("unavailable", RETIRED))
+
+        if remaining_ms or request.delivery is not None or not is_ordinary(request.step):
+            end(False)
+        elif request.bucket.startswith(BUCKET_PREFIX):
+            end(False)  # The bucket may lose `conflicts=none`.
+        else:
+            coordinator.rings.when_newer(self._view.version, partial(end, True))
+            coordinator.ports.scheduler.call_later(CLOSED_WAIT_MS, partial(end, False))
+
+    def has_ended(self, stored: bytes) -> bool:
+        """True if no write may begin in this bucket generation now."""
+        table = self._view.bucket_generations
+        return table.is_retired(stored) or table.is_closed(stored)
+
+    def read_only_refusal(self, stored: bytes, put: PutRequest | None) -> Failure | None:
+        """A load may write to a read-only bucket, a transaction may read it, and a write in doubt may finish in it."""
+        if (put is None or _begins_a_write(put)) and self._view.bucket_generations.is_live(stored):
+            return Failure("caller", is_read_only(bucket_name(stored)))
+        return None
+
+    def ends(self, key: bytes, waiting: Sequence[WaitingRequest]) -> bool:
+        """True if the caller must fail these requests with `RETIRED`. Those that did nothing then start again."""
+        if not self._view.bucket_generations.is_retired(split_storage_key(key)[1]):
+            return False
+        ended = [one for one in waiting if _needs_live(one.request)]
+        for one in ended:
+            one.reply = partial(self._again, one.request, one.reply)
+        return bool(ended)
+
+    def _again(self, request: GetRequest | PutRequest, reply: Reply, result: object) -> None:
+        if not is_refusal(result):
+            reply(result)
+        elif isinstance(request, GetRequest):
+            self._coordinator.get(request, reply)
+        elif request.bucket.startswith(BUCKET_PREFIX):
+            reply(result)
+        else:
+            self._coordinator.put(request, reply)
+
+    def _on_put(
+        self, request: PutRequest, tried: bytes, reply: Reply, remaining_ms: int, may_wait: bool, result: object
+    ) -> None:
+        if is_refusal(result) and self.has_ended(tried):
+            self._coordinator.put(request, reply, remaining_ms)
+        elif is_refusal(result) and may_wait:
+            again = partial(self._on_put, request, tried, reply, remaining_ms, False, result)
+            self._coordinator.ports.scheduler.call_later(RING_DELAY_MS, again)
+        else:
+            reply(result)
+
+    def _with_own_context(self, request: PutRequest) -> PutRequest:
+        """A context from another bucket generation has seen nothing of this one, and meets no condition in it."""
+        seen = request.context
+        if seen is None or not seen.key_hash:
+            return request
+        own = key_hash(storage_key(0, request.bucket, request.key))
+        if seen.key_hash == own or not is_same_key(seen.key_hash, own):
+            return request
+        return replace(request, context=Context(NO_VERSION if request.condition == IF_UNCHANGED else {}, 0, own))

@@ -1,0 +1,81 @@
+"""When this node wrote without contact to another member (`node.buckets.late_write_rules`).
+
+A span reaches the disk no later than its first write, so no crash separates the two.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from quorate.base.node_ports import Ports
+from quorate.dynamo.ring.view import ClusterView
+from quorate.node.buckets.late_write_rules import SPAN_MS, Span, joined, thinned
+from quorate.storage.documents import load_whole, sealed
+
+if TYPE_CHECKING:
+    from quorate.dynamo.versions.storage import Storage
+
+SPANS_KEY: Final = b"lone spans"
+NEW_ACTORS_MAX: Final = 8
+"""Only so many spans get an actor of their own, because each one lengthens the clocks of the keys that it writes."""
+
+
+class LoneSpans:
+    """Of one store."""
+
+    def __init__(self, ports: Ports, view: ClusterView, storage: Storage) -> None:
+        self._clock = ports.clock
+        self._view = view
+        self._storage = storage
+        stored = load_whole(ports.engine, SPANS_KEY)
+        self._spans = [] if stored is None else msgspec.msgpack.decode(stored, type=list[Span])
+        self._taken: list[Span] = []
+        """Those whose writes are being copied."""
+        self._open_until_ms = float("-inf")
+
+    @property
+    def exist(self) -> bool:
+        return bool(self._spans or self._taken)
+
+    def holds(self, key: bytes) -> bool:
+        """True if the record and the hints of this storage key must stay, because they may hold late writes."""
+        return self.exist and self._view.is_retired(key)
+
+    def note(self) -> None:
+        """A lone write begins. Raises `Overloaded` if no epoch is at hand."""
+        now_ms, wall_ms = self._clock.monotonic_ms(), self._clock.wall_ms()
+        if now_ms < self._open_until_ms:
+            return
+        if not self._storage.first_actor or len(self._spans) < NEW_ACTORS_MAX:
+            self._storage.first_actor = self._storage.epochs.mint()
+        table = self._view.bucket_generations
+        staged = sorted({entry.staged for entry in (table.shared, *table.buckets.values()) if entry.staged is not None})
+        self._open_until_ms = ends_ms = now_ms + SPAN_MS
+        time = self._storage.hybrid_clock.tick(wall_ms)
+        span = Span(self._storage.first_actor, time, self._view.version, staged, ends_ms, wall_ms + SPAN_MS)
+        self._spans = thinned([*self._spans, span])
+        self._save()
+
+    def end_span(self) -> None:
+        """The ring has changed. The next lone write begins another span."""
+        self._open_until_ms = float("-inf")
+
+    def take(self) -> list[Span]:
+        """This node has contact again. Returns all spans so far, which stay until `forget_taken`."""
+        self._storage.first_actor = 0
+        self.end_span()
+        if self._taken and self._spans:  # An earlier attempt has failed.
+            self._spans = [joined([self._taken.pop(), *self._spans])]
+        self._taken, self._spans = self._taken + self._spans, []
+        return self._taken
+
+    def forget_taken(self) -> None:
+        self._taken = []
+        self._save()
+
+    def _save(self) -> None:
+        spans = self._taken + self._spans
+        self._storage.commits.put_meta(SPANS_KEY, sealed(msgspec.msgpack.encode(spans)) if spans else None)
+        self._storage.commits.wait(False, lambda argument, durable: None, None)

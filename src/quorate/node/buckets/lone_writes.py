@@ -1,0 +1,137 @@
+"""Finds out whether a write with w=1 is lone (`node.buckets.late_write_rules`).
+
+While such writes arrive, the node renews its contact in the background. After a quiet time, the first of them waits for
+one answer from another member of the region. If none can answer, no write waits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from quorate.base.errors import Overloaded
+from quorate.base.keyspace import ALL_BUCKETS
+from quorate.net.waits import answer
+from quorate.node.buckets.late_write_rules import CONTACT_MS
+from quorate.node.messages import ContactAsk, ContactReply
+from quorate.node.store import Failure, PutRequest
+
+if TYPE_CHECKING:
+    from quorate.dynamo.quorum.coordinator import Coordinator
+
+ASKED_MAX: Final = 3
+ASK_INTERVAL_MS: Final = 100
+WAIT_MS_MAX: Final = 200
+WAITING_MAX: Final = 1_024
+
+Reply = Callable[[Any], None]
+
+
+class _Waiting(NamedTuple):
+    request: PutRequest
+    reply: Reply
+    is_forwarded: bool
+    caught_up: bool
+    ends_ms: float
+
+
+class LoneWrites:
+    """Of one coordinator."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        self._clock = coordinator.ports.clock
+        self._view = coordinator.view
+        self._spans = coordinator.storage.lone_spans
+        self._contact_until_ms = self._renew_ms = self._ask_ms = float("-inf")
+        self._is_alone = False
+        """No member has answered in time since the last contact."""
+        self._waiting: list[_Waiting] = []
+        self.on_lone_write: Callable[[], None] = lambda: None
+
+    def neighbours(self) -> tuple[int, ...]:
+        """The other members of this region."""
+        return tuple(filter(self._view.is_near, self._view.other_numbers))
+
+    def to_ask(self) -> list[int]:
+        peers = self._coordinator.peers
+        return [member for member in peers.nearest_first(self.neighbours(), 0) if peers.usable(member)][:ASKED_MAX]
+
+    def has_contact(self) -> bool:
+        """True if every command whose change this node lacks has yet to reply."""
+        return self._clock.monotonic_ms() < self._contact_until_ms
+
+    def renew(self) -> None:
+        now_ms = self._clock.monotonic_ms()
+        if now_ms < self._ask_ms:
+            return
+        members = self.to_ask()
+        if members:
+            self._ask_ms = now_ms + ASK_INTERVAL_MS
+        elif not self.neighbours():  # No bucket is replaced while the only member of a region is away.
+            self._on_contact(now_ms)
+        for member in members:
+            asked = answer(self._coordinator.peers, member, partial(ContactAsk, bucket=ALL_BUCKETS), CONTACT_MS)
+            asked.start(partial(self._on_answer, member, now_ms))
+
+    def delays(self, request: PutRequest, reply: Reply, is_forwarded: bool, caught_up: bool, timeout_ms: int) -> bool:
+        """True if the write starts again later, or has been refused."""
+        now_ms = self._clock.monotonic_ms()
+        if now_ms < self._renew_ms:
+            return False
+        self.renew()
+        if now_ms < self._contact_until_ms:
+            return False
+        if not self._is_alone and len(self._waiting) < WAITING_MAX and self.to_ask():
+            self._waiting.append(_Waiting(request, reply, is_forwarded, caught_up, now_ms + timeout_ms))
+            give_up = partial(self._give_up, self._waiting)
+            self._coordinator.ports.scheduler.call_later(min(WAIT_MS_MAX, timeout_ms / 2), give_up)
+            return True
+        self._give_up(self._waiting)
+        try:
+            self._spans.note()
+        except Overloaded as error:
+            reply(self._coordinator.load.put_failed(Failure("overloaded", str(error), [], error.retry_after_ms)))
+            return True
+        self.on_lone_write()
+        return False
+
+    def _on_answer(self, member: int, asked_ms: float, reply: ContactReply | None) -> None:
+        if reply is None:
+            if self._waiting and not self.to_ask():
+                self._give_up(self._waiting)
+        elif reply.changed <= self._view.bucket_generations.changed:
+            self._on_contact(asked_ms)
+        else:
+            rings = self._coordinator.rings
+            rings.ask(member, reply.changed)
+            rings.when_newer(reply.changed - 1, partial(self._on_contact, asked_ms))
+
+    def _on_contact(self, asked_ms: float) -> None:
+        self._contact_until_ms = max(self._contact_until_ms, asked_ms + CONTACT_MS)
+        self._renew_ms = self._contact_until_ms - CONTACT_MS / 2
+        if self.has_contact():
+            self._is_alone = False
+            self._start_waiting()
+
+    def _give_up(self, waiting: list[_Waiting]) -> None:
+        if waiting is self._waiting and not self.has_contact():
+            self._is_alone = True
+            self._start_waiting()
+
+    def _start_waiting(self) -> None:
+        coordinator = self._coordinator
+        waiting, self._waiting = self._waiting, []
+        for one in waiting:
+            left_ms = int(one.ends_ms - self._clock.monotonic_ms())
+            if left_ms <= 0:
+                one.reply(
+                    coordinator.load.put_failed(Failure("unavailable", "the time ran out before the write began"))
+                )
+            elif one.is_forwarded:
+                coordinator.put(one.request, one.reply, left_ms, one.caught_up)
+            else:
+                coordinator.put(replace(one.request, timeout_ms=left_ms), one.reply, 0, one.caught_up)

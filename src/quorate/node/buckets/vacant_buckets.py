@@ -1,0 +1,237 @@
+"""Removes the ring's entries of buckets that were deleted long ago and are still empty, so that the ring stays small.
+
+Such a name returns to the shared bucket generation, which it may have used before it was deleted. So no member may
+hold anything under the name, and no write may be under way. One member takes these steps:
+
+1. It asks all members which of some old names are *vacant*.
+2. A decision *closes* those. Writes to them wait (`node.buckets.live_buckets`).
+3. It asks again, twice, because a hint may move from a member that has not looked yet to one that has.
+4. A decision *frees* the names that are still vacant, and opens the others.
+
+If the member fails after step 2, the next one opens all names. A store that is set back to before step 2 removes the
+old records that the other replicas lack (`node.tombstones.missed_collections`).
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError, StorageError
+from quorate.base.keyspace import bucket_name, bucket_prefixes, prefix_end, split_storage_key
+from quorate.base.ports import Space
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.ring.buckets import BucketSettings
+from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.net.waits import Wait, answers, pause, run, survive, together
+from quorate.node.buckets.bucket_changes import known_everywhere
+from quorate.node.buckets.bucket_epochs import FREED_TOGETHER_MAX, BucketGenerations
+from quorate.node.buckets.table_names import BUCKET_PREFIX
+from quorate.node.membership.paxos.decisions import RingDecisions
+from quorate.node.messages import VacantAsk, VacantReply
+
+LOOK_INTERVAL_MS: Final = 1_000
+IDLE_INTERVAL_MS: Final = 30_000
+"""After a round that freed nothing, unless another bucket is deleted."""
+ASK_TIMEOUT_MS: Final = 20_000
+SEEKS_PER_TURN: Final = 16
+_OF_A_TABLE: Final = BucketSettings(conflicts="none")
+"""What CreateTable sets."""
+
+
+class VacantBuckets:
+    """Of one node."""
+
+    def __init__(self, coordinator: Coordinator, decisions: RingDecisions, has_guests: Callable[[], bool]) -> None:
+        """`has_guests()`: true while a former member may still hand over records."""
+        self._coordinator = coordinator
+        self._ports = coordinator.ports
+        self._view = coordinator.view
+        self._peers = coordinator.peers
+        self._decisions = decisions
+        self._has_guests = has_guests
+        self._running = False
+        self._stopped = False
+        self._answering = False
+        self._due_ms = 0.0
+        self._idle_since = 0
+        """`BucketGenerations.changed` at the last round that freed nothing."""
+        self._peers.dispatch.register({VacantAsk: self._on_ask, VacantReply: self._peers.dispatch.on_reply})
+
+    def stop(self) -> None:
+        self._stopped = True
+
+    def on_ring(self) -> None:
+        if not self._running and self._has_work():
+            self._running = True
+            run(self._while_needed(), lambda _: None)
+
+    def _has_work(self) -> bool:
+        table, kept = self._view.bucket_generations, self._ports.options.bucket_entries_kept
+        return bool(table.closed) or len(table.buckets) > kept
+
+    async def _while_needed(self) -> None:
+        while self._has_work() and not self._stopped:
+            await pause(self._ports, LOOK_INTERVAL_MS)
+            if self._view.serves and self._peers.first_usable(tuple(sorted(self._view.names))) == self._ports.number:
+                await survive(self._ports, self._look())
+        self._running = False
+
+    async def _look(self) -> None:
+        view, clock = self._view, self._ports.clock
+        table = view.bucket_generations
+        if table.closed:
+            await self._decide(lambda present: _freed(present, 0, []))
+        elif (table.changed != self._idle_since or clock.monotonic_ms() >= self._due_ms) and not await self._round():
+            self._due_ms, self._idle_since = clock.monotonic_ms() + IDLE_INTERVAL_MS, table.changed
+
+    async def _round(self) -> bool:
+        """True if any entry was freed."""
+        view = self._view
+        names = await self._vacant_everywhere(self._candidates(), 0)
+        if not names or not await self._decide(lambda present: _closed(present, names)):
+            return False
+        table = view.bucket_generations
+        version, vacant = table.closed_at or 0, list(table.closed or ())
+        await known_everywhere(self._ports, view, self._peers, version)
+        members = view.ring.members
+        vacant = await self._vacant_everywhere(await self._vacant_everywhere(vacant, version), version)
+
+        def freed(present: ClusterMetadata) -> ClusterMetadata:
+            is_steady = present.ring.members == members and present.ring.transition is None
+            return _freed(present, version, vacant if is_steady else [])
+
+        if not await self._decide(freed):
+            return False
+        count = sum(name not in view.bucket_generations.buckets for name in vacant)
+        self._ports.count("bucket_entries_freed", count)
+        return count > 0
+
+    def _candidates(self) -> list[bytes]:
+        """A random run of the old entries, so that buckets in use do not hold up the others."""
+        metadata = self._view.metadata
+        table = metadata.bucket_generations
+        oldest = sorted(table.buckets, key=lambda name: table.buckets[name].changed)
+        surplus = max(0, len(oldest) - self._ports.options.bucket_entries_kept)
+        names = [name for name in oldest[:surplus] if _may_be_freed(metadata, name)]
+        first = int(self._ports.rng.random() * len(names))
+        return (names[first:] + names[:first])[:FREED_TOGETHER_MAX]
+
+    async def _decide(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> bool:
+        return await self._decisions.decided(change) is None
+
+    async def _vacant_everywhere(self, names: list[bytes], version: int) -> list[bytes]:
+        """Those of `names` that every member reports as vacant, by a ring of `version` or later."""
+        others = self._view.other_numbers
+        if not names or not all(map(self._peers.usable, others)):
+            return []
+        waits: list[Wait[Any]] = [
+            Wait(lambda resume: run(self._vacant_here(names, version), resume)),
+            answers(self._peers, others, lambda number: VacantAsk(number, version, names), ASK_TIMEOUT_MS),
+        ]
+        here, replies = await together(waits)
+        if len(replies) < len(others):
+            return []
+        return [name for name in here if all(name in reply.buckets for reply in replies.values())]
+
+    def _on_ask(self, member: int, message: VacantAsk, age_ms: float) -> None:
+        async def answer() -> list[bytes]:
+            if self._answering:
+                return []
+            self._answering = True
+            try:
+                return await self._vacant_here(message.buckets, message.ring_version)
+            finally:
+                self._answering = False
+
+        def send(vacant: list[bytes]) -> None:
+            self._peers.send(member, VacantReply(message.id, vacant))
+
+        run(answer(), send)
+
+    async def _vacant_here(self, names: list[bytes], version: int) -> list[bytes]:
+        coordinator = self._coordinator
+        if self._view.version < version or not self._is_settled():
+            return []
+        used = {bucket_name(split_storage_key(key)[1]) for key in coordinator.queues.waiting}
+        try:
+            coordinator.storage.commits.flush()
+            used |= await self._with_records(names)
+        except StorageError:
+            return []
+        return [name for name in names if name not in used] if self._is_settled() else []
+
+    def _is_settled(self) -> bool:
+        """True if this node lacks no record, and has none to pass on."""
+        coordinator, view = self._coordinator, self._view
+        is_whole = view.serves and not coordinator.fence.reason and not coordinator.filling.partitions
+        moves = bool(coordinator.storage.hints.by_home) or view.ring.transition is not None or self._has_guests()
+        return is_whole and not moves and not self._stopped
+
+    async def _with_records(self, names: Sequence[bytes]) -> set[bytes]:
+        """Those of `names` that have a record in any bucket generation. Raises `StorageError`.
+
+        Each seek skips all names before the key that it finds, so a store with few buckets needs few.
+        """
+        ranges = sorted((prefix[2:], name) for name in names for prefix in bucket_prefixes(0, name))
+        last = max([prefix_end(prefix) for prefix, _ in ranges], default=b"")
+        found: set[bytes] = set()
+        seeks = 0
+        for number in range(self._view.ring.partitions):
+            partition, at = number.to_bytes(2, "big"), 0
+            while at < len(ranges) and not self._stopped:
+                start, end = partition + ranges[at][0], partition + last
+                key = next(self._ports.engine.scan(Space.DATA, start, end), (end,))[0]
+                if key.startswith(start):
+                    found.add(ranges[at][1])
+                    at += 1
+                else:
+                    at = _first_that_reaches(key[2:], ranges, at + 1)
+                seeks += 1
+                if seeks % SEEKS_PER_TURN == 0:
+                    await pause(self._ports, 0)
+        return found
+
+
+def _first_that_reaches(key: bytes, ranges: list[tuple[bytes, bytes]], at: int) -> int:
+    """The first range from `at` on that holds `key`, or comes after it."""
+    after = bisect_left(ranges, (key,), at)
+    return after - 1 if after > at and key.startswith(ranges[after - 1][0]) else after
+
+
+def _may_be_freed(metadata: ClusterMetadata, name: bytes) -> bool:
+    """Cursors of indexes and feeds name the bucket generation, and must stay valid."""
+    table = metadata.bucket_generations
+    entry = table.buckets.get(name)
+    is_single = entry is not None and entry.previous is None and entry.staged is None
+    return is_single and table.shared.staged is None and name not in metadata.indexes
+
+
+def _closed(present: ClusterMetadata, names: list[bytes]) -> ClusterMetadata:
+    closed = [name for name in names if _may_be_freed(present, name)]
+    if not closed or present.bucket_generations.closed:
+        raise CallerError("the buckets have changed")
+    return _following(present, present.bucket_generations.with_closed(closed, present.ring.version + 1))
+
+
+def _freed(present: ClusterMetadata, closed_at: int, vacant: list[bytes]) -> ClusterMetadata:
+    """Open all closed names. Those that are `vacant` lose their entry, and a deleted table also its properties."""
+    table = present.bucket_generations
+    if not table.closed:
+        raise CallerError("the buckets are open already")
+    names = [name for name in vacant if table.closed_at == closed_at and name in table.closed]
+    names = [name for name in names if _may_be_freed(present, name)]
+    settings = {
+        name: found
+        for name, found in present.buckets.buckets.items()
+        if not (found == _OF_A_TABLE and name.startswith(BUCKET_PREFIX) and name in names)
+    }
+    return replace(_following(present, table.without(names)), buckets=replace(present.buckets, buckets=settings))
+
+
+def _following(present: ClusterMetadata, table: BucketGenerations) -> ClusterMetadata:
+    ring = replace(present.ring, version=present.ring.version + 1)
+    return replace(present, ring=ring, used_bucket_generations=table)

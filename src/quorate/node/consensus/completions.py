@@ -1,0 +1,138 @@
+"""Receipts: how a register applies a forwarded write exactly once, and returns its reply again.
+
+A node that forwards a write labels it with a `Delivery`. If the proposer stops responding, the node sends the write to
+another replica with the same number. The register stores the reply together with the write's effect, so any later
+proposer finds both or neither.
+
+Each delivery also names the sender's oldest write of the key that is still open. The register drops the receipts below
+that *floor*, and refuses those numbers from then on. So it keeps about one receipt for each sender, and needs no clock.
+(The idea is that of RIFL: Lee et al., SOSP 2015.)
+
+A repeat that is refused leaves a receipt without a reply. It stops an earlier attempt that is still on its way.
+
+Rejected: a list of the last N replies. A busy key overruns any N before a silent proposer is given up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.limits import KIB
+from quorate.dynamo.versions.record_types import Receipt, Sender
+from quorate.node.retries.operations import FORGOTTEN
+from quorate.node.store import Delivery, Failure, GetResult, PutRequest, PutResult
+
+RECEIPTS_BYTES_MAX: Final = 256 * KIB
+"""Of all replies that one register stores."""
+RECEIPT_SMALL_BYTES: Final = 256
+"""A reply of this size is stored even beyond that."""
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(PutResult).decode
+
+_NEVER: Final = -1
+"""The incarnation of a member that has no receipts."""
+_TOO_LARGE: Final = b"\xc0"
+"""Stands for the reply of a write that was done."""
+_SUPERSEDED: Final = Failure("unknown", "the node that forwarded this write has repeated it, or has given it up")
+_REPLY_LOST: Final = Failure("unknown", "the write was done, but its reply was lost and was too large to store")
+
+
+def is_final(failure: Failure) -> bool:
+    """True if no further repeat of the write can learn its outcome."""
+    return any(message in failure.message for message in (_SUPERSEDED.message, _REPLY_LOST.message, FORGOTTEN))
+
+
+class _Ledger:
+    """A `Sender` that can be changed."""
+
+    __slots__ = ("floor", "incarnation", "receipts")
+
+    def __init__(self, sender: Sender | None) -> None:
+        self.incarnation: int = _NEVER if sender is None else sender.incarnation
+        self.floor: int = 0 if sender is None else sender.floor
+        self.receipts: dict[int, Receipt] = {} if sender is None else {one.number: one for one in sender.receipts}
+
+
+class Receipts:
+    """Those of one register, while a proposer applies requests to it. Only the senders of requests are unpacked."""
+
+    __slots__ = ("_bytes", "_ledgers", "_senders", "changed")
+
+    def __init__(self, senders: tuple[Sender, ...]) -> None:
+        self._senders: dict[int, Sender] = {}
+        self._ledgers: dict[int, _Ledger] = {}
+        self._bytes = 0
+        self.changed = False
+        for sender in senders:
+            self._senders[sender.member] = sender
+            for receipt in sender.receipts:
+                self._bytes += len(receipt.reply)
+
+    def earlier(self, delivery: Delivery) -> PutResult | Failure | None:
+        """The reply to a write that must not be applied now. None: apply it."""
+        ledger, incarnation, number = self._ledger(delivery.member), delivery.incarnation, delivery.number
+        if ledger.incarnation < incarnation:
+            return None
+        if ledger.incarnation > incarnation or number < ledger.floor:
+            return _SUPERSEDED
+        receipt = ledger.receipts.get(number)
+        if receipt is None:
+            return None
+        if not receipt.reply:
+            return _SUPERSEDED if delivery.attempt < receipt.attempt else None
+        try:
+            result: PutResult = _decode(receipt.reply)
+        except msgspec.DecodeError:
+            return _REPLY_LOST
+        return result
+
+    def note(self, delivery: Delivery, request: PutRequest, result: PutResult | Failure) -> None:
+        """Store the result of a write that `earlier` has let through."""
+        receipts, number = self._advance(delivery), delivery.number
+        reply = b""
+        if isinstance(result, PutResult) and result.done:
+            if result.before is not None and not request.condition:
+                result = replace(result, before=_without_values(result.before))
+            reply = _encode(result)
+            if len(reply) > RECEIPT_SMALL_BYTES and self._bytes + len(reply) > RECEIPTS_BYTES_MAX:
+                reply = _TOO_LARGE
+        receipts[number] = Receipt(number, delivery.attempt, reply)
+        self._bytes += len(reply)
+        self.changed = True
+
+    def _ledger(self, member: int) -> _Ledger:
+        ledger = self._ledgers.get(member)
+        if ledger is None:
+            ledger = self._ledgers[member] = _Ledger(self._senders.get(member))
+        return ledger
+
+    def _advance(self, delivery: Delivery) -> dict[int, Receipt]:
+        """Drop the receipts that the sender no longer needs. Returns its others."""
+        ledger, incarnation, floor = self._ledger(delivery.member), delivery.incarnation, delivery.floor
+        receipts, restarted = ledger.receipts, ledger.incarnation < incarnation
+        if restarted or ledger.floor < floor:
+            ledger.incarnation, ledger.floor = incarnation, floor
+            for number in [number for number in receipts if restarted or number < floor]:
+                self._bytes -= len(receipts.pop(number).reply)
+        return receipts
+
+    def stored(self, members: Container[int]) -> tuple[Sender, ...]:
+        """The form for the record. Nodes that are no longer `members` cannot forward anything."""
+        senders = self._senders
+        for member, ledger in self._ledgers.items():
+            if ledger.incarnation != _NEVER:
+                senders[member] = Sender(member, ledger.incarnation, ledger.floor, tuple(ledger.receipts.values()))
+        return tuple([sender for member, sender in senders.items() if member in members])
+
+
+def _without_values(before: GetResult) -> GetResult:
+    """An unconditional change of a lifetime reports only whether the key existed, and its previous lifetime."""
+    collection = before.collection
+    if collection is not None:
+        collection = replace(collection, cells=(replace(collection.cells[0], value=None),), marks=())
+    return GetResult(before.context, [replace(sibling, value=b"") for sibling in before.siblings], collection)

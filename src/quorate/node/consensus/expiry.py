@@ -1,0 +1,32 @@
+"""A change of a register's lifetime: a write like any other, in the terms of `node.store.LifetimeRequest`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from quorate.node.crdt.changes import ALWAYS, ASSIGN, GET_AND_EXPIRE, IF_PRESENT, Change
+from quorate.node.crdt.elements import EXPIRY
+from quorate.node.store import Failure, LifetimeRequest, LifetimeResult, PutReply, PutRequest, PutResult
+
+
+def change_register_lifetime(
+    put: Callable[[PutRequest, PutReply], None],
+    request: LifetimeRequest,
+    timeout_ms: int,
+    reply: Callable[[LifetimeResult | Failure], None],
+) -> None:
+    def on_changed(result: PutResult | Failure) -> None:
+        if isinstance(result, Failure):
+            reply(result)
+            return
+        before = result.before
+        assert before is not None, "a change of the lifetime tells what there was"
+        reply(LifetimeResult(before.siblings, before.collection, result.done))
+
+    # Only the receipt of a conditional write keeps the value, which a repeat must return
+    # (`node.consensus.completions`).
+    action, condition = (GET_AND_EXPIRE, IF_PRESENT) if request.strings_only else (ASSIGN, ALWAYS)
+    changes = (Change(action, EXPIRY, request.expiry_ms, request.conditions),)
+    put(
+        PutRequest(request.bucket, request.key, timeout_ms=timeout_ms, changes=changes, condition=condition), on_changed
+    )

@@ -1,0 +1,681 @@
+"""The proposer: one write of a register, or a read on which the replicas do not agree (`node.consensus.registers`).
+
+Three phases, each with one question to all replicas. Nearly every operation needs one of them only:
+
+- *accept*, if this node has written the key last: it goes on in its round. So clients' requests for a key go to its
+  first replica that can be used, as with cells.
+- *look*, if nothing is to be changed: what a majority holds alike as its vote was decided.
+- *prepare*, and then accept: else.
+
+A proposal that is outbid may have been stored by some replicas, and be decided by another proposer. So this one
+prepares again, and looks whether the value that it finds has the event of any of its proposals. Only if it has not, the
+change is made once more. What is not known at the end is answered as unknown.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import TYPE_CHECKING, Any, ClassVar, Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import Overloaded, PeerError, StorageError
+from quorate.base.limits import RECORD_BYTES_MAX
+from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
+from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
+from quorate.dynamo.ring.joint import is_copied
+from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.record import Actor, Dot, Record
+from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot, Register
+from quorate.dynamo.versions.version_vectors import covers
+from quorate.node.buckets.live_buckets import RETIRED
+from quorate.node.consensus.events import OwnEvents
+from quorate.node.consensus.register_values import RegisterValue, Request, Result
+from quorate.node.consensus.registers import (
+    Majority,
+    ballot_of,
+    encode_register,
+    is_majority,
+    latest,
+    pending_of,
+    register_of_peer,
+    trace_of,
+)
+from quorate.node.crdt.changes import long_write_ms
+from quorate.node.crdt.key_queues import WaitingRequest
+from quorate.node.messages import PagesPush, RegisterAccept, RegisterAsk, RegisterReply, Status
+from quorate.node.pages.incremental_write import Unrehearsed
+from quorate.node.pages.layout import is_paged
+from quorate.node.pages.page_set import PageSet
+from quorate.node.pages.replica.incremental_writes import REHEARSALS_MAX, rehearse
+from quorate.node.retries.operations import FORGOTTEN
+from quorate.node.store import Delivery, Failure, FailureKind, PutRequest
+from quorate.node.transactions import intents
+from quorate.node.transactions.intents import Blocked
+from quorate.node.transactions.protocol import APPLY, RESERVE, is_ordinary, needs_lasting_marks, needs_sync
+from quorate.node.transactions.traces import trace_left_by
+from quorate.storage.commit_queue import no_waiter
+from quorate.storage.envelope import digest_of
+
+if TYPE_CHECKING:
+    from quorate.dynamo.quorum.coordinator import Coordinator
+
+BACKOFF_MS: Final = 8
+"""Between two attempts of proposers that outbid each other, at first and at random."""
+BACKOFF_MAX_MS: Final = 200
+OUTBID_WAIT_MS: Final = 30
+"""How long an outbid proposer still waits for the remaining replicas."""
+_OK: Final = int(Status.OK)
+_BROKEN: Final = "an internal error has ended the request; the log has more"
+_TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use several keys"
+_CONVERTED: Final = "the bucket has just become always writable"
+_CONVERTING: Final = Failure("unavailable", "transactions on several keys must wait until conflicts has been changed")
+
+
+def _applied(value: RegisterValue, request: Request) -> Result | Blocked:
+    if value.pending is None and (not isinstance(request, PutRequest) or request.step is None):
+        return value.apply(request)
+    return intents.apply(value, request)
+
+
+def _surely_writes(request: PutRequest) -> bool:
+    if not is_ordinary(request.step):
+        return False
+    return request.repeated or not (request.condition or request.changes or request.delete)
+
+
+def _takes_guess(one: WaitingRequest) -> bool:
+    request = one.request
+    return (
+        isinstance(request, PutRequest)
+        and request.step is not None
+        and request.step.action == RESERVE
+        and request.w == 1
+    )
+
+
+class RegisterOperation:
+    """For one request or several."""
+
+    __slots__ = (
+        "_attempts",
+        "_awaited",
+        "_ballot",
+        "_body",
+        "_bucket",
+        "_coordinator",
+        "_copies",
+        "_done",
+        "_ends_ms",
+        "_held",
+        "_id",
+        "_key",
+        "_majority",
+        "_others",
+        "_outbid",
+        "_outcomes",
+        "_pages",
+        "_proposed",
+        "_push",
+        "_registers",
+        "_rehearsals",
+        "_requests",
+        "_results",
+        "_sent",
+        "_sides",
+        "_synced",
+        "_version",
+    )
+
+    reply_kinds: ClassVar[tuple[type, ...]] = (RegisterReply,)
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        key: bytes,
+        requests: list[WaitingRequest],
+        done: Callable[[bytes], None],
+    ) -> None:
+        self._coordinator = coordinator
+        self._registers = coordinator.storage.registers
+        self._key = key
+        self._requests = requests
+        self._done = done
+        self._ends_ms = max([one.ends_ms for one in requests])
+        self._outcomes = RequestOutcomes(coordinator, read=False)
+        self._id = 0
+        self._others: list[int] = []
+        """Replicas that are connected."""
+        self._awaited: list[int] = []
+        """Those that have not answered in the present phase."""
+        self._attempts = 0
+        self._ballot = NO_BALLOT
+        """Of the present phase; `NO_BALLOT`: it only looks."""
+        self._outbid = NO_BALLOT
+        """The greatest ballot that others have told of."""
+        self._proposed: list[tuple[Dot, list[Result | Blocked]]] = []
+        """The event of each earlier proposal, which some replicas may have, and what it came to. There is one for each
+        attempt, so their number is bounded by the time."""
+        self._results: list[Result | Blocked] = []
+        """What the present proposal comes to."""
+        self._sent = False
+        """The present phase is accept."""
+        self._body = b""
+        """The record that was proposed last."""
+        self._pages: PageSet | None = None
+        """Of a long write that was worked out in steps, until it is proposed."""
+        self._push: PagesPush | None = None
+        """Its new pages."""
+        self._rehearsals = 0
+        self._synced = False
+        """A request is a step of a transaction, and a majority must have synced what its answer rests on."""
+        for one in requests:
+            request = one.request
+            if isinstance(request, PutRequest) and needs_sync(request.step):
+                self._synced = True
+        coordinator.load.in_flight += 1
+
+    def start(self) -> None:
+        """Answer all requests, and call `done`."""
+        try:
+            self._begin()
+        except Exception:  # A bug, which must not hold up those that come later.
+            self._fail("unknown", _BROKEN)
+            raise
+
+    def _begin(self) -> None:
+        coordinator, key = self._coordinator, self._key
+        view = coordinator.view
+        self._version, self._ballot = view.version, NO_BALLOT
+        self._bucket = bucket = view.bucket_of(key)
+        placement = bucket.placement_of(key)
+        if not (bucket.serialised and placement.coordinates):
+            self._fail("unavailable", "the key has moved to other nodes" if bucket.serialised else _CONVERTED)
+            return
+        if view.has_bucket_generations and coordinator.live_buckets.ends(key, self._requests):
+            self._fail("unavailable", RETIRED)
+            return
+        self._sides = placement.sides or (placement.homes,)
+        others = placement.other_homes
+        if bucket.converting:  # Every copy must accept, in every region: each is read as it is after the switch.
+            self._sides = tuple([(member,) for member in placement.keepers])
+            others = tuple([member for member in placement.keepers if member != coordinator.ports.number])
+        if coordinator.fence.reason:
+            self._fail("unavailable", f"this node is fenced: {coordinator.fence.reason}")
+            return
+        try:
+            self._held = self._registers.held(key)
+        except (StorageError, Overloaded) as error:
+            self._fail("unavailable", f"this node cannot read its copy of the key: {error}")
+            return
+        self._others = [member for member in others if coordinator.peers.connected(member)]
+        if not is_majority(self._sides, [coordinator.ports.number, *self._others]):
+            self._lack(others)
+        elif self._goes_on():
+            self._propose(self._held.register, decided=False)
+        elif self._changes_nothing():
+            self._ask(NO_BALLOT)
+        else:
+            self._prepare()
+
+    def _rehearse(self, wanted: Unrehearsed, pages: PageSet, minted: Actor) -> None:
+        """Work out a long write in steps, and begin again. `minted`: as in `Rehearsal`."""
+        coordinator, one = self._coordinator, self._requests[0]
+        coordinator.peers.requests.close(self._id)
+        self._id, self._awaited = 0, []
+        if len(self._requests) > 1:  # A rehearsal is for one request, so the others wait again.
+            others, self._requests = self._requests[1:], [one]
+            for other in others:
+                other.hold()
+            coordinator.queues.resume(self._key, others)
+            self._begin()
+            return
+        self._pages, wanted.rehearsal.minted = pages, minted
+        self._rehearsals += 1
+        # The key is of no use until a committed intent is applied, so that must not time out.
+        is_committed = one.request.step is not None and one.request.step.action == APPLY
+
+        def on_rehearsed(failure: Failure | None) -> None:
+            if failure is not None:
+                self._fail(failure.kind, failure.message)
+                return
+            if is_committed:
+                more_ms = long_write_ms(coordinator.ports.options.request_timeout_ms, len(wanted.rehearsal.changes))
+                self._ends_ms = max(self._ends_ms, coordinator.ports.clock.monotonic_ms() + more_ms)
+            self.start()
+
+        rehearse(coordinator, pages, wanted.rehearsal, wanted.rules, None if is_committed else one, on_rehearsed)
+
+    def _changes_nothing(self) -> bool:
+        """Would the requests change nothing, as far as this node knows? Then no promise is needed. A repeated write
+        always takes one: it may have to end what was interrupted (`settling`)."""
+        requests = [one.request for one in self._requests]
+        for request in requests:
+            if isinstance(request, PutRequest) and _surely_writes(request):
+                return False
+        value, _ = self._value_of(self._held.register)
+        try:
+            for request in requests:
+                _applied(value, request)
+        except (Overloaded, StorageError, Unrehearsed):
+            return False
+        return not value.changed
+
+    def _value_of(self, base: Record | None) -> tuple[RegisterValue, OwnEvents]:
+        coordinator = self._coordinator
+        events = OwnEvents(coordinator.storage.new_versions, base, self._held)
+        pages, clock, fanout = self._pages, coordinator.ports.clock, coordinator.ports.options.page_fanout
+        if pages is not None and pages.rehearsal is not None:
+            events.minted = pages.rehearsal.minted
+        else:
+            pages = coordinator.storage.pages.of(self._key) if self._may_meet_cells(base) else None
+        if pages is not None:  # Requests that were proposed together must stay together.
+            pages.rehearses = self._rehearsals < REHEARSALS_MAX and (not self._proposed or len(self._requests) == 1)
+        return RegisterValue(events.next, clock, self._key, base, self._bucket.ttl_ms, pages, fanout), events
+
+    def _may_meet_cells(self, base: Record | None) -> bool:
+        """False if the key and all requests have only plain values, which need no pages."""
+        for one in self._requests:
+            request = one.request
+            if isinstance(request, PutRequest) and (request.changes or request.step is not None):
+                return True
+        return base is not None and bool(base.cells)
+
+    def _proposer(self) -> int:
+        return make_actor(self._coordinator.ports.number, self._coordinator.storage.epochs.born)
+
+    def _goes_on(self) -> bool:
+        """Was the round that the last write belongs to prepared by this very process, under this ring?"""
+        ballot = self._held.ballot
+        return (
+            ballot.ring_version == self._version
+            and ballot.proposer == self._proposer()
+            and ballot >= self._outbid
+            and self._registers.votes(self._key, self._held)
+        )
+
+    # --- asking ---
+
+    def _prepare(self) -> None:
+        known = max(self._outbid, self._registers.promised(self._key, self._held))
+        round_ = known.round + 1 if known.ring_version == self._version else 1
+        self._ask(Ballot(self._version, round_, self._proposer()))
+
+    def _ask(self, ballot: Ballot) -> None:
+        """Ask the replicas what they hold, and to promise `ballot` unless that is `NO_BALLOT`."""
+        me, key, held = self._coordinator.ports.number, self._key, self._held
+        self._ballot, self._sent = ballot, False
+        self._copies: dict[int, tuple[Register | None, bool]] = {}
+        votes = self._registers.votes(key, held)
+        self._open()
+        number = self._id
+        if not self._registers.abstains(key):
+            self._copies[me] = (held.register, votes)
+            if ballot != NO_BALLOT:
+                try:
+                    self._registers.promise(key, ballot, self._bucket.synced, self._on_own, self._id)
+                except Overloaded as error:
+                    self._fail("overloaded", str(error))
+                    return
+        self._send(RegisterAsk(self._id, self._left_ms(), self._version, key, ballot, held.digest, self._synced))
+        if ballot != NO_BALLOT or me not in self._copies:
+            return
+        if self._registers.syncs_step(self._synced):
+            self._coordinator.storage.commits.wait(True, self._on_own, number)
+        else:
+            self._registers.when_synced(key, self._on_own, number)
+
+    def _open(self) -> None:
+        """Begin a phase: what comes from those before counts no more."""
+        coordinator = self._coordinator
+        coordinator.peers.requests.close(self._id)
+        self._id = coordinator.peers.requests.open(self, self._left_ms())
+        self._majority = Majority(self._sides)
+        self._awaited = self._others.copy()
+        self._outcomes.ask_all_again()
+
+    def _send(self, message: RegisterAsk | RegisterAccept) -> None:
+        send = self._coordinator.ports.transport.send
+        number = self._id
+        for member in self._others:
+            if not send(member, message) and member in self._awaited:  # Else it was lost before.
+                self._awaited.remove(member)
+        if number == self._id:
+            self._look_at_others()
+
+    def _on_own(self, number: int, durable: bool) -> None:
+        """This node's own promise or vote is durable."""
+        if number == self._id and durable:
+            self._agreed(self._coordinator.ports.number)
+
+    def on_reply(self, member: int, message: RegisterReply) -> None:
+        self._outcomes.answered(member)
+        if member not in self._awaited:
+            return
+        if message.body and self._coordinator.storage.pages.defers(member, message, 0.0, self._key, message.body):
+            return
+        if message.status == _OK:
+            if not self._sent:
+                self._copies[member] = (self._register_in(message), message.votes)
+            self._awaited.remove(member)
+            self._agreed(member)
+            return
+        if message.status == Status.STALE_RING:
+            self._coordinator.rings.when_newer(self._version, self._retry_now(self._id))
+            return
+        self._awaited.remove(member)
+        self._outbid = max(self._outbid, message.promised)
+        if message.promised != NO_BALLOT:
+            self._give_up_phase_later()
+        self._look_at_others()
+
+    def _register_in(self, message: RegisterReply) -> Register | None:
+        """What a replica holds. Raises `PeerError`."""
+        if message.body:
+            if digest_of(self._key, message.body) != message.digest:
+                raise PeerError("a peer's record of a conflicts=none key does not match its digest")
+            return register_of_peer(message.body)
+        if message.digest not in (self._held.digest, ABSENT_DIGEST):
+            raise PeerError("a peer reported a record of a conflicts=none key but did not send it")
+        return self._held.register if message.digest == self._held.digest else None
+
+    def _agreed(self, member: int) -> None:
+        if not self._majority.agree(member):
+            return
+        if self._coordinator.view.version != self._version:
+            self._begin()
+        elif self._sent:
+            self._send_to_copies()
+            self._answer()
+        else:
+            self._on_copies()
+
+    def _send_to_copies(self) -> None:
+        """The proposal is decided: send it to the non-voting copies in other regions, without waiting for them."""
+        bucket = self._bucket
+        if is_copied(bucket.scheme):
+            placement = bucket.placement_of(self._key)
+            self._coordinator.far_copies.send(self._key, self._body, bucket.flags, placement, None, self._push)
+
+    def _look_at_others(self) -> None:
+        """Go on by another way if no majority can come of this phase."""
+        waiting = self._awaited.copy()
+        if not self._registers.abstains(self._key):
+            waiting.append(self._coordinator.ports.number)
+        if self._majority.possible(waiting):
+            return
+        if self._outbid > self._ballot or self._sent:
+            self._retry_later()
+        else:
+            self._lack([member for side in self._sides for member in side if member not in waiting])
+
+    def _on_copies(self) -> None:
+        """A majority has told what it holds."""
+        found = [register for register, _ in self._copies.values() if register is not None]
+        try:
+            base = latest(found, partial(self._coordinator.storage.pages.synced, self._key)) if found else None
+        except StorageError as error:
+            self._fail("unavailable", str(error))
+            return
+        voters = [
+            member
+            for member, (register, votes) in self._copies.items()
+            if votes and ballot_of(register) == ballot_of(base) and self._majority.has_agreed(member)
+        ]
+        decided = base is None or (ballot_of(base) != NO_BALLOT and is_majority(self._sides, voters))
+        if self._synced and base is not None and ballot_of(base).ring_version != self._version:
+            decided = False  # A power failure may have taken promises of that ring, and a higher proposal may remain.
+        if self._ballot != NO_BALLOT:
+            self._propose(base, decided)
+        elif decided:
+            self._propose(base, decided=True)
+        else:
+            self._prepare()
+
+    # --- proposing ---
+
+    def _propose(self, base: Record | None, decided: bool) -> None:
+        """Apply the requests to `base`. `decided`: a majority has it, so it may be shown."""
+        if base is not None and base is not self._held.register:
+            self._registers.note_operations(self._key, self._held, base)
+        value, events = self._value_of(base)
+        known = {} if base is None else base.clock
+        done = [results for dot, results in self._proposed if covers(known, *dot)]
+        if not self._apply_all(value, events, done[0] if done else None):
+            return
+        # Those who have promised a ballot have no vote until something is accepted under it.
+        if decided and not value.changed and (self._ballot == NO_BALLOT or value.record is None):
+            self._answer()
+            return
+        ballot = self._ballot
+        goes_on = ballot == NO_BALLOT and not decided  # Then nothing can have come between.
+        if ballot == NO_BALLOT:  # It goes on in its round, or has only looked.
+            if not value.changed:
+                if all(_takes_guess(one) for one in self._requests):
+                    self._answer()
+                else:
+                    self._ask(NO_BALLOT)
+                return
+            if base is not self._held.register or not (goes_on or self._goes_on()):
+                self._prepare()
+                return
+            ballot = self._held.ballot
+        assert value.record is not None, "a value that was not decided is one"
+        ballot = Ballot(ballot.ring_version, ballot.round, ballot.proposer, ballot.step + 1)
+        body = self._encoded(base, value, value.record, ballot)
+        if len(body) > RECORD_BYTES_MAX * (1 if value.pending is None else 3):  # Room for an intent and marks.
+            self._fail("caller", _TOO_LARGE)
+        elif self._registers.frozen and value.pending != pending_of(self._held.register):
+            self._fail("overloaded", "a transaction on this key waits for a backup to begin")
+        elif not goes_on and self._is_overtaken(ballot):
+            self._retry_later()
+        else:
+            self._accept(ballot, body, value, events.marker)
+
+    def _encoded(self, base: Record | None, value: RegisterValue, record: Record, ballot: Ballot) -> bytes:
+        view, pending, trace = self._coordinator.view, value.pending, trace_of(base)
+        if pending is not None:
+            trace |= trace_left_by(pending, self._key)
+        senders = value.senders(view.names)
+        return encode_register(record, ballot, value.operations, value.refused, senders, pending, trace)
+
+    def _apply_all(self, value: RegisterValue, events: OwnEvents, done: list[Result | Blocked] | None) -> bool:
+        """Set the results, unless the requests are `done`, and store new pages. False: this attempt has ended."""
+        pages, marker = self._coordinator.storage.pages, events.marker
+        try:
+            self._results = done or [self._apply(value, one) for one in self._requests]
+            record = value.record
+            has_pages = is_paged(record) or bool(value.pages.shown)
+            self._push = pages.commit(value.pages, record) if record is not None and has_pages else None
+        except Unrehearsed as wanted:
+            self._rehearse(wanted, value.pages, 0 if events.marker == marker else events.marker)
+            return False
+        except Overloaded as error:
+            self._fail("overloaded", str(error))
+            return False
+        except StorageError as error:
+            pages.restore(error)
+            self._fail("unavailable", f"this node cannot read its copy of the key: {error}")
+            return False
+        return True
+
+    def _apply(self, value: RegisterValue, one: WaitingRequest) -> Result | Blocked:
+        """Apply one request, unless it repeats a write that the register may have forgotten."""
+        request, coordinator, key = one.request, self._coordinator, self._key
+        delivery = request.delivery if isinstance(request, PutRequest) else None
+        if delivery is not None and self._may_have_dropped_receipt(delivery):
+            return Failure("unknown", FORGOTTEN)
+        if self._bucket.converting and isinstance(request, PutRequest) and needs_lasting_marks(request.step):
+            return _CONVERTING
+        if not (isinstance(request, PutRequest) and request.operation) or request.operation in value.refused:
+            return _applied(value, request)
+        recent, listed = coordinator.storage.records.recent, value.operations
+        waited_ms = coordinator.waited_ms(request, int(one.ends_ms - coordinator.ports.clock.monotonic_ms()))
+        if recent.register_may_have_forgotten(key, value.record, listed, request, waited_ms):
+            return Failure("unknown", FORGOTTEN)
+        if request.operation in listed and recent.has_proposed(key, request):
+            request = replace(request, repeated=True)  # HTTP clients need not mark their repeats.
+        elif recent.cannot_compare(key, value.record, listed, request):
+            return Failure("unknown", FORGOTTEN)
+        result = _applied(value, request)
+        if value.record is not None:
+            recent.note_register(key, listed, value.record, value.operations)
+        return result
+
+    def _may_have_dropped_receipt(self, delivery: Delivery) -> bool:
+        view = self._coordinator.view
+        if delivery.member not in view.names:  # Registers keep only the receipts of members.
+            return delivery.attempt > 0 or self._version > delivery.ring_version
+        # A key loses its receipts if its bucket leaves `conflicts=none` and returns, which takes two ring versions.
+        if not delivery.attempt or self._version <= delivery.ring_version + 1:
+            return False
+        return view.left_none_version > delivery.ring_version or view.serving_version > delivery.ring_version + 1
+
+    def _is_overtaken(self, ballot: Ballot) -> bool:
+        """Has another proposer been faster, as far as this node knows?"""
+        try:
+            held = self._registers.held(self._key)
+        except StorageError:
+            return True
+        return held.digest != self._held.digest or ballot < self._registers.promised(self._key, held)
+
+    def _accept(self, ballot: Ballot, body: bytes, value: RegisterValue, marker: int) -> None:
+        """Store the proposal here, and then have the others accept it."""
+        key, dot = self._key, value.dot
+        synced = (
+            self._bucket.synced
+            or self._registers.syncs_step(self._synced)
+            or self._registers.syncs_commit(key, self._held, value.pending)
+        )
+        self._open()
+        self._sent, self._body, self._pages = True, body, None  # Another proposal needs another event.
+        if dot is not None:
+            self._proposed.append((dot, self._results))
+        number, votes = self._id, not self._registers.abstains(key)
+
+        def on_written(argument: Any, written: bool) -> None:
+            if number != self._id:
+                return
+            if not written:
+                self._fail("unknown", "this node's disk failed")
+                return
+            if self._push is not None:
+                for member in self._others:
+                    self._coordinator.ports.transport.send(member, self._push)
+            self._send(RegisterAccept(number, self._left_ms(), self._version, key, body, self._synced))
+            if votes and not synced:
+                self._on_own(number, True)
+
+        # The others may have it before it is synced here.
+        self._registers.write(key, body, ballot, self._held, marker, False, on_written, None)
+        if synced:
+            self._registers.sync(key, self._on_own if votes else no_waiter, number)
+
+    # --- time, and other members ---
+
+    def on_time(self) -> None:
+        now_ms = self._coordinator.ports.clock.monotonic_ms()
+        self._outcomes.report_timeouts(self._awaited, now_ms)
+        names = ", ".join(self._coordinator.peers.names(self._awaited))
+        who = (
+            "conflicts is being changed, and not every replica"
+            if self._bucket.converting
+            else "no majority of the replicas"
+        )
+        self._fail("unavailable", f"{who} has answered in time (still awaited: {names or 'none'})")
+
+    def on_disconnected(self, member: int) -> None:
+        if member in self._awaited:
+            self._awaited.remove(member)
+            self._look_at_others()
+
+    def owed(self) -> Iterable[tuple[int, float]]:
+        return [(member, self._outcomes.asked_ms(member)) for member in self._awaited]
+
+    def on_silent(self, member: int) -> None:
+        """All were asked already."""
+
+    def _left_ms(self) -> int:
+        return max(1, int(self._ends_ms - self._coordinator.ports.clock.monotonic_ms()))
+
+    def _retry_now(self, number: int) -> Callable[[], None]:
+        """Begin again, unless the phase `number` is over by then."""
+
+        def again() -> None:
+            if number == self._id and self._requests:
+                self._begin()
+
+        return again
+
+    def _give_up_phase_later(self) -> None:
+        """A replica has refused the ballot. The others may still make a majority, unless they have stopped."""
+        coordinator, number = self._coordinator, self._id
+
+        def give_up() -> None:
+            if number == self._id and self._requests:
+                self._retry_later()
+
+        coordinator.ports.scheduler.call_later(OUTBID_WAIT_MS + coordinator.peers.patience_ms(self._others), give_up)
+
+    def _retry_later(self) -> None:
+        """Another proposer is at work: give it time to finish, which takes two round trips."""
+        coordinator = self._coordinator
+        self._attempts += 1
+        longest_ms = min(BACKOFF_MS << self._attempts, BACKOFF_MAX_MS)
+        longest_ms += 2 * int(coordinator.peers.patience_ms(self._others))
+        self._open()
+        coordinator.ports.count("register_writes_outbid")
+        coordinator.ports.scheduler.call_later(coordinator.ports.rng.below(longest_ms), self._retry_now(self._id))
+
+    # --- answers ---
+
+    def _lack(self, missing: Iterable[int]) -> None:
+        names = ", ".join(self._coordinator.peers.names(sorted(set(missing))))
+        needed = (
+            "conflicts is being changed, so every replica"
+            if self._bucket.converting
+            else "a majority of the key's replicas"
+        )
+        self._fail("unavailable", f"{needed} is needed, and cannot be reached: {names}")
+
+    def _fail(self, kind: FailureKind, message: str) -> None:
+        if self._proposed:
+            kind = "unknown"
+        load = self._coordinator.load
+        for one in self._requests:
+            if isinstance(one.request, PutRequest):
+                one.outcome = load.put_failed(Failure(kind, message))
+            else:
+                one.outcome = load.get_failed(Failure("unavailable", message))
+        self._end()
+
+    def _answer(self) -> None:
+        measures = self._coordinator.load.measures
+        for one, result in zip(self._requests, self._results, strict=True):
+            one.outcome = result
+            if isinstance(result, Blocked):
+                continue
+            (measures.puts if isinstance(one.request, PutRequest) else measures.gets)["ok"] += 1
+        self._end()
+
+    def _end(self) -> None:
+        """Let those that wait have their turn, whatever happens: else the key stayed locked."""
+        coordinator = self._coordinator
+        requests, self._requests = self._requests, []
+        if not requests:
+            return
+        coordinator.peers.requests.close(self._id)
+        self._id = 0
+        coordinator.load.in_flight -= 1
+        if self._outcomes.weight:
+            now_ms = coordinator.ports.clock.monotonic_ms()
+            coordinator.load.on_answered(now_ms - self._outcomes.started_ms, now_ms, self._awaited)
+        try:
+            for one in requests:
+                if isinstance(one.outcome, Blocked):
+                    coordinator.gate.block(self._key, one)
+                else:
+                    one.answer(one.outcome)
+        finally:
+            self._done(self._key)

@@ -1,0 +1,298 @@
+"""What requests make of a register's value: one after the other, and each sees what those before it have done.
+
+A register's history is a line, so every write replaces all that is there, and its outcome is exact. The versions are
+made like all others (`dynamo.versions.new_versions`): an event that was never decided is another actor's than any later
+one, so a client's context fits one state only.
+
+Expiry is an event as well: the first request that finds the value expired deletes it. So a context from before fits no
+more, and a node whose clock is behind cannot bring the value back.
+
+A repeated write is recognised as long as the register remembers its operation, whatever was written since. So it is
+done once, and answered as done although its condition is not met any more. The proposer keeps older repeats away
+(`node.retries.recent_operations`).
+
+A refusal of a repeated write is stored as well: an earlier attempt may still be on its way, and the condition be met
+when it arrives.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError, WrongType
+from quorate.base.keyspace import key_hash
+from quorate.base.limits import ENDED_MAX, REGISTER_OPERATIONS_MAX
+from quorate.base.ports import Clock
+from quorate.dynamo.versions.dotted_version_vectors import context_of, has_ended, kind_of, update, with_needed_retries
+from quorate.dynamo.versions.record import TOMBSTONE, Actor, Context, Dot, Record
+from quorate.dynamo.versions.record_types import Sender
+from quorate.dynamo.versions.version_vectors import end_of_block
+from quorate.dynamo.versions.write_rules import Rules
+from quorate.node.consensus.completions import Receipts
+from quorate.node.consensus.registers import operations_of, pending_of, refused_by, senders_of, shortened
+from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT, IF_UNCHANGED, Change, is_long
+from quorate.node.crdt.elements import EXPIRY, has_names
+from quorate.node.expiry.key_epochs import has_expired
+from quorate.node.pages.incremental_write import Rehearsal, Unrehearsed
+from quorate.node.pages.layout import roots_of
+from quorate.node.pages.page_set import PageSet
+from quorate.node.pages.partial_records import RecordWrite
+from quorate.node.retries.operations import ENDED, FOREIGN_CONTEXT, done_before
+from quorate.node.retries.retention import has_long_list
+from quorate.node.store import Delivery, Failure, GetRequest, GetResult, PutRequest, PutResult, got
+
+Request = GetRequest | PutRequest
+Result = GetResult | PutResult | Failure
+NextEvent = Callable[[Record | None], tuple[Actor, int]]
+"""The actor and the HLC time of an event that follows those in a record."""
+_NO_PAGES: Final = PageSet()
+
+
+class RegisterValue:
+    """`record` is the value by now. Requests may raise `PagesMissing` and `Unrehearsed`."""
+
+    __slots__ = (
+        "_clock",
+        "_name",
+        "_pending_before",
+        "_receipts",
+        "_refused_before",
+        "_rules",
+        "_senders",
+        "dot",
+        "fanout",
+        "next_event",
+        "operations",
+        "pages",
+        "pending",
+        "record",
+        "refused",
+    )
+
+    def __init__(
+        self,
+        next_event: NextEvent,
+        clock: Clock,
+        key: bytes,
+        base: Record | None,
+        ttl_ms: int,
+        pages: PageSet | None = None,
+        fanout: int = 0,
+    ) -> None:
+        """`base`: the value that was decided last. `ttl_ms`: the bucket's.
+
+        `fanout`: of the `pages` of a collection that becomes large; 0: it gets none.
+        """
+        self.pages = pages or _NO_PAGES
+        self.fanout = 0 if pages is None else fanout
+        self.next_event = next_event
+        self._clock = clock
+        self._name = key_hash(key)
+        self._rules = Rules(ttl_ms, linear=True)
+        self.record = base
+        self.operations = operations_of(base)
+        self.refused = self._refused_before = refused_by(base)
+        self.pending = self._pending_before = pending_of(base)
+        """`node.transactions.intents` changes this, and keeps requests away from a value under an intent."""
+        self._senders = senders_of(base)
+        self._receipts: Receipts | None = None
+        """Unpacked when a forwarded write needs them."""
+        self.dot: Dot | None = None
+        """Of the last event; None: the value was not changed."""
+
+    @property
+    def changed(self) -> bool:
+        """Is there anything to store?"""
+        if self._receipts is not None and self._receipts.changed:
+            return True
+        return self.dot is not None or self.refused != self._refused_before or self.pending is not self._pending_before
+
+    def now_ms(self) -> int:
+        return self._clock.wall_ms()
+
+    def ttl_ms(self) -> int:
+        return self._rules.ttl_ms
+
+    def advance(self) -> None:
+        """Give the register a new version. Its value and its lifetime stay."""
+        record = self.record
+        if record is not None and record.cells:
+            actor = self.next_event(record)[0]
+            self.dot = (actor, end_of_block(record.clock.get(actor, 0)) + 1)
+            self.record = shortened(Record({**record.clock, actor: self.dot[1]}, record.siblings, record.cells))
+        elif record is not None and record.siblings:
+            last = record.siblings[-1]
+            self._write(last.value, last.content_type, last.kind, last.expiry_ms, last.operation)
+        else:
+            self._write(b"", "", TOMBSTONE, 0)
+
+    def senders(self, members: Container[int]) -> tuple[Sender, ...]:
+        """The receipts to store."""
+        return self._senders if self._receipts is None else self._receipts.stored(members)
+
+    def apply(self, request: Request) -> Result:
+        """Do what `request` asks for, or say why not."""
+        if isinstance(request, PutRequest) and request.delivery is not None:
+            return self._apply_once(request, request.delivery)
+        return self._apply(request)
+
+    def _apply_once(self, request: PutRequest, delivery: Delivery) -> Result:
+        if self._receipts is None:
+            self._receipts = Receipts(self._senders)
+        earlier = self._receipts.earlier(delivery)
+        if earlier is not None:
+            return earlier
+        result = self._apply(request)
+        assert not isinstance(result, GetResult), "a put has the result of a put"
+        if delivery.attempt and self.record is None:
+            self._write(b"", "", TOMBSTONE, 0)  # A receipt needs a record.
+        if delivery.attempt or self.changed:
+            self._receipts.note(delivery, request, result)
+        return result
+
+    def delete_if_expired(self) -> None:
+        if self.record is not None and has_expired(self.record, self._clock.wall_ms()):
+            self._write(b"", "", TOMBSTONE, 0)
+
+    def _apply(self, request: Request) -> Result:
+        if _is_a_clients(request):
+            self.delete_if_expired()
+        try:
+            if isinstance(request, PutRequest):
+                return self._repeated(request) or self._put(request)
+            return self._read()
+        except WrongType as error:
+            return Failure("wrong type", str(error))
+        except CallerError as error:
+            return Failure("caller", str(error))
+
+    def _read(self) -> GetResult:
+        found = got(self.record, self._name, self._clock.wall_ms())
+        if found.collection is not None and self.pages.made:
+            self.pages.shown += roots_of(found.collection.cells)
+        return found
+
+    def _repeated(self, request: PutRequest) -> PutResult | Failure | None:
+        """The result if this write was done before. Raises `CallerError` if its id is that of another write."""
+        record, operation = self.record, request.operation
+        if not operation or record is None:
+            return None
+        if operation in self.refused:
+            return self._refused()
+        done = done_before(record, request)
+        if done is not None and not record.cells:  # These were added since.
+            return self._done()
+        if done is not None or operation in self.operations or has_ended(record, operation):
+            if done is None and not request.repeated:
+                raise CallerError(ENDED)
+            return PutResult(_outdated(context_of(record, self._name)), len(record.siblings))
+        return None
+
+    def _put(self, request: PutRequest) -> PutResult:
+        if request.condition != ALWAYS and not self._meets(request):
+            if request.repeated and request.operation:
+                if self.record is None:
+                    self._write(b"", "", TOMBSTONE, 0)
+                self.refused = (*self.refused, request.operation)[-ENDED_MAX:]
+            return self._refused()
+        if request.changes:
+            return self._change(request.changes)
+        if request.delete:
+            if self.record is not None or request.condition or request.repeated:
+                self._write(b"", "", TOMBSTONE, 0, request.operation, request.repeated)
+            return self._done()
+        kind, expiry_ms = request.lifetime(self._rules.ttl_ms, self._clock.wall_ms())
+        self._write(request.value, request.content_type, kind, expiry_ms, request.operation, request.repeated)
+        return self._done()
+
+    def _write(
+        self, value: bytes, content_type: str, kind: int, expiry_ms: int, operation: int = 0, repeated: bool = False
+    ) -> None:
+        """Replace everything by one value."""
+        seen = context_of(self.record)
+        actor, time = self.next_event(self.record)
+        record = update(self.record, seen, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
+        if has_long_list(record):  # From before a change of `conflicts`.
+            record = Record(record.clock, [with_needed_retries(record.siblings[0], 0, self._rules)], record.cells)
+        self.record = shortened(record)
+        self.dot = (actor, self.record.clock[actor])
+        if operation and operation not in self.operations:
+            self.operations = (*self.operations, operation)[-REGISTER_OPERATIONS_MAX:]
+
+    def _meets(self, request: PutRequest) -> bool:
+        if request.condition == IF_UNCHANGED:
+            seen = request.context
+            if seen is None or (seen.key_hash and seen.key_hash != self._name):
+                raise CallerError(FOREIGN_CONTEXT)
+            return seen.clock == ({} if self.record is None else self.record.clock)
+        return self._read().found == (request.condition == IF_PRESENT)
+
+    def _change(self, changes: tuple[Change, ...]) -> PutResult:
+        if len(changes) == 1 and changes[0].name == EXPIRY:
+            return self._change_lifetime(changes[0])
+        return self._done(self._write_cells(changes))
+
+    def _write_cells(self, changes: tuple[Change, ...]) -> tuple[object, ...]:
+        event = (*self.next_event(self.record), self._clock.wall_ms())
+        if self.pages.rehearses and is_long(changes) and self.fanout:
+            last = self.pages.rehearsal
+            if last is None or not last.is_of(self.record, changes, event[0], True):
+                raise Unrehearsed(Rehearsal(self.record, changes, event, True), self._rules)
+        write = RecordWrite(self.pages, self.record, changes, event, self._rules, self.fanout)
+        outcomes = tuple(write.cells.apply(changes))
+        if write.cells.changed:
+            self.record, self.dot = shortened(write.result()), write.cells.dot
+        return outcomes
+
+    def _change_lifetime(self, change: Change) -> PutResult:
+        """An event like any other, though the value stays."""
+        before, record, expiry_ms = self._read(), self.record, change.value
+        assert isinstance(expiry_ms, int)
+        if record is None or not before.found or not _may_expire(before, expiry_ms, change.conditions):
+            return PutResult(before.context, 0, (None,), False, before)
+        if has_names(record.cells):
+            self._write_cells((Change(change.action, EXPIRY, expiry_ms),))
+        else:
+            value = before.siblings[-1]
+            kind = kind_of(expiry_ms, True) if expiry_ms or before.own_expiry_ms or self._rules.ttl_ms else value.kind
+            self._write(value.value, value.content_type, kind, expiry_ms, value.operation)
+        return PutResult(context_of(self.record, self._name), 1, (1,), True, before)
+
+    def _refused(self) -> PutResult:
+        return PutResult(context_of(self.record, self._name), 0, (), False, self._read())
+
+    def _done(self, outcomes: tuple[object, ...] = ()) -> PutResult:
+        record = self.record
+        siblings = 0 if record is None else len(record.siblings)
+        return PutResult(context_of(record, self._name), siblings, outcomes)  # type: ignore[arg-type]
+
+
+def _is_a_clients(request: Request) -> bool:
+    """Any replica may end an interrupted write (`node.consensus.settling`). Its clock must not decide an expiry."""
+    return not isinstance(request, PutRequest) or not request.repeated or bool(request.operation)
+
+
+def _outdated(context: Context) -> Context:
+    """One that the present value does not fit, for a writer that has not seen it. It has no time: this would be the
+    present value's, from which a client's lock gets its token."""
+    actor, counter = next(iter(context.clock.items()))
+    clock = {**context.clock, actor: counter - 1}
+    if counter == 1:
+        del clock[actor]
+    return replace(context, clock=clock, time=0)
+
+
+def _may_expire(before: GetResult, expiry_ms: int, conditions: int) -> bool:
+    """Does a value keep the conditions under which its lifetime is to be changed? One that never expires lives longer
+    than all others."""
+    found = before.collection or before.siblings[-1]
+    now = found.expiry_ms or 1 << 62
+    return not (
+        (conditions & IF_ABSENT and found.expiry_ms)
+        or (conditions & IF_PRESENT and not found.expiry_ms)
+        or (conditions & IF_GREATER and expiry_ms <= now)
+        or (conditions & IF_LESS and expiry_ms >= now)
+    )

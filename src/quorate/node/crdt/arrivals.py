@@ -1,0 +1,65 @@
+"""What this node knew of a key when it first heard of a put from someone other than the put's coordinator.
+
+Repair, or an increment that has read the put, can overtake it. When the put itself arrives, the record does not show
+whether its cells came before it or after it, and under skewed clocks their times do not either. The earlier clock does
+(`dynamo.quorum.second_round`).
+
+Without an entry, the replica reports the cells. The put removes them, or has an unknown outcome if they may be later.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Final
+
+from quorate.base.limits import ARRIVALS_MAX
+from quorate.dynamo.versions.record import Record, VersionVector
+from quorate.dynamo.versions.version_vectors import covers, descends
+from quorate.node.crdt.elements import has_names
+from quorate.node.crdt.missed_writes import put_writers
+
+NOTHING_KNOWN: Final[VersionVector] = {}
+
+
+def _shows_race(known: VersionVector, theirs: Record) -> bool:
+    """True if `theirs` brings a put that may not have replaced everything else."""
+    is_alone = len(theirs.siblings) == 1 and not has_names(theirs.cells) and descends(theirs.clock, known)
+    if is_alone and not covers(known, *theirs.siblings[0].dot):
+        return False
+    return bool(put_writers(theirs, known))
+
+
+class Arrivals:
+    """Two generations of bounded size, in memory."""
+
+    __slots__ = ("_clocks", "_older_clocks", "may_lack_writes", "raced")
+
+    def __init__(self) -> None:
+        self._clocks: dict[tuple[bytes, int, int], VersionVector] = {}
+        """Storage key and dot → the key's clock before that event arrived."""
+        self._older_clocks: dict[tuple[bytes, int, int], VersionVector] = {}
+        self.raced: OrderedDict[bytes, None] = OrderedDict()
+        """The keys in which a put has met other writes, so its second round may follow (`node.crdt.open_puts`)."""
+        self.may_lack_writes: Callable[[bytes], bool] = lambda key: False
+        """True while this node's copy of the key is being filled: older cells may then arrive after a put."""
+
+    def note(self, key: bytes, known: VersionVector, theirs: Record) -> None:
+        """This node merges `theirs` into a record with the clock `known`."""
+        for sibling in theirs.siblings:
+            actor, counter = sibling.actor, sibling.counter
+            if not covers(known, actor, counter) and not self.may_lack_writes(key):
+                if len(self._clocks) >= ARRIVALS_MAX:
+                    self._older_clocks, self._clocks = self._clocks, {}
+                self._clocks[key, actor, counter] = known
+        if theirs.siblings and _shows_race(known, theirs):
+            self.raced[key] = None
+            if len(self.raced) > ARRIVALS_MAX:
+                self.raced.popitem(last=False)
+
+    def known_before(self, key: bytes, put: Record) -> VersionVector | None:
+        """The clock before the only sibling of `put` arrived. None: this node cannot tell."""
+        if len(put.siblings) != 1:
+            return None
+        name = (key, put.siblings[0].actor, put.siblings[0].counter)
+        return self._clocks.get(name, self._older_clocks.get(name))

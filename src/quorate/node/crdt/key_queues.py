@@ -1,0 +1,185 @@
+"""Writes that are done one after the other for each key: of cells, and of registers.
+
+At most one operation of a key is under way here. Requests that come meanwhile wait, and are then done together by the
+next one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, ClassVar, Final
+
+from quorate.base.limits import CHANGES_WAITING_MAX
+from quorate.node.crdt.changes import ASSIGN, CLEAR, EXCHANGE, PATCH, adopts, is_long
+from quorate.node.leases.lease_table import takes_data
+from quorate.node.store import Failure, GetRequest, PutRequest
+
+if TYPE_CHECKING:
+    from quorate.dynamo.quorum.coordinator import Coordinator
+
+_PATCHES_MAX: Final = 32
+"""In one operation. Each copies the whole string, and no other request runs meanwhile."""
+_BUSY: Final = "too many writes of this key are waiting for each other"
+_TOO_LATE: Final = "other writes of this key took up all the time"
+_SLOW: Final = "the write was begun, and was not acknowledged in time, so it may or may not last"
+
+
+class WaitingRequest:
+    """One request, and what becomes of it. One that has to wait for others has a time limit of its own."""
+
+    __slots__ = (
+        "_answered",
+        "_coordinator",
+        "_id",
+        "begun",
+        "ends_ms",
+        "has_first_turn",
+        "outcome",
+        "reply",
+        "request",
+        "w",
+    )
+
+    reply_kinds: ClassVar[tuple[type, ...]] = ()
+
+    def __init__(
+        self, coordinator: Coordinator, request: Any, w: int, timeout_ms: int, reply: Callable[[Any], None]
+    ) -> None:
+        self._coordinator = coordinator
+        self.request = request
+        self.w = w
+        self.ends_ms = coordinator.ports.clock.monotonic_ms() + timeout_ms
+        self.reply = reply
+        self.outcome: Any = ()
+        self.begun = False
+        self.has_first_turn = False
+        """A turn in the first region lasts until it is answered (`first_region`)."""
+        self._answered = False
+        self._id = 0
+
+    @property
+    def answered(self) -> bool:
+        return self._answered
+
+    def wait(self, timeout_ms: int) -> None:
+        self._id = self._coordinator.peers.requests.open(self, timeout_ms)
+
+    def hold(self) -> None:
+        """It was not done, and waits outside the queue for `KeyQueues.resume`, or for the first region."""
+        self.begun = False
+        if not self._id:
+            self.wait(max(1, int(self.ends_ms - self._coordinator.ports.clock.monotonic_ms())))
+
+    def answer(self, result: Any) -> None:
+        """Reply, unless its time limit has."""
+        if not self._answered:
+            self._answered = True
+            self._coordinator.peers.requests.close(self._id)
+            self.reply(result)
+
+    def on_time(self) -> None:
+        load = self._coordinator.load
+        if isinstance(self.request, GetRequest):
+            self.answer(load.get_failed(Failure("unavailable", _TOO_LATE)))
+        else:
+            failure = Failure("unknown", _SLOW) if self.begun else Failure("unavailable", _TOO_LATE)
+            self.answer(load.put_failed(failure))
+
+    def on_disconnected(self, member: int) -> None:
+        pass
+
+    def owed(self) -> Iterable[tuple[int, float]]:
+        return ()
+
+    def on_silent(self, member: int) -> None:
+        pass
+
+
+class KeyQueues:
+    """All that this node coordinates."""
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        begin: Callable[[bytes, list[WaitingRequest], Callable[[bytes], None]], None],
+    ) -> None:
+        """`begin(key, requests, done)` does these requests, and calls `done(key)` once all are answered."""
+        self._coordinator = coordinator
+        self._begin = begin
+        self.waiting: dict[bytes, list[WaitingRequest]] = {}
+        """Storage key → those that wait for the operation that is under way."""
+
+    def do(
+        self,
+        key: bytes,
+        request: Any,
+        w: int,
+        timeout_ms: int,
+        reply: Callable[[Any], None],
+        has_first_turn: bool = False,
+    ) -> None:
+        """Do it now, or with all others that wait when the operation under way is done."""
+        one = WaitingRequest(self._coordinator, request, w, timeout_ms, reply)
+        one.has_first_turn = has_first_turn
+        waiting = self.waiting.get(key)
+        if waiting is None:
+            self.waiting[key] = []
+            self._begin(key, [one], self._next)
+        elif len(waiting) < CHANGES_WAITING_MAX:
+            waiting.append(one)
+            one.wait(timeout_ms)
+        else:
+            reply(self._coordinator.load.put_failed(Failure("overloaded", _BUSY, [], 100)))
+
+    def resume(self, key: bytes, requests: list[WaitingRequest]) -> None:
+        """Put requests that were held at the front of the queue."""
+        is_idle = key not in self.waiting
+        self.waiting.setdefault(key, [])[:0] = requests
+        if is_idle:
+            self._next(key)
+
+    def _next(self, key: bytes) -> None:
+        """The operation of `key` that was under way has answered."""
+        self._end_overdue(self.waiting[key])
+        waiting = [one for one in self.waiting[key] if not one.answered]
+        if not waiting:
+            del self.waiting[key]
+            return
+        count = _together(waiting)
+        waiting, self.waiting[key] = waiting[:count], waiting[count:]
+        for one in waiting:
+            one.begun = True
+        self._begin(key, waiting, self._next)
+
+    def _end_overdue(self, waiting: list[WaitingRequest]) -> None:
+        """After a pause of this process, their timers may not have fired yet. Their clients have long moved on."""
+        if waiting:
+            now_ms = self._coordinator.ports.clock.monotonic_ms()
+            for one in [one for one in waiting if one.ends_ms < now_ms and not one.answered]:
+                one.on_time()
+
+
+def _together(waiting: list[WaitingRequest]) -> int:
+    """How many of the first requests one short step can do. A long write, or an adoption, is done alone.
+
+    A notice or receipt names what the stored record holds (`node.leases.takes`). So a GETDEL does not follow other
+    writes in its step, and the requests that settle a take in doubt are done alone.
+
+    A put of a whole collection ends its step, so that the step's time names that collection (`only_if_continued`).
+    """
+    patches = count = 0
+    has_others = False
+    for place, one in enumerate(waiting):
+        request = one.request
+        if isinstance(request, PutRequest) and (changes := request.changes):
+            patches += int(changes[0].action == PATCH)
+            count += len(changes)
+            if adopts(changes) or is_long(changes) or patches > _PATCHES_MAX or count > CHANGES_WAITING_MAX:
+                return max(1, place)
+            if request.taker is None:
+                has_others = True
+            elif not takes_data(changes) or (has_others and changes[0].action == EXCHANGE):
+                return max(1, place)
+            if len(changes) > 1 and changes[0].action == CLEAR and changes[1].action == ASSIGN:
+                return place + 1
+    return len(waiting)

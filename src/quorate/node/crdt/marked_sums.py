@@ -1,0 +1,83 @@
+"""Sums that carry their own marks.
+
+A merge puts the marks from a tree of marks (`node.pages.mark_trees`) into the sums that were continued concurrently.
+So readers never look at such a tree, and these marks need no room in the record.
+
+The sum keeps its dot. Its marks only grow, so two copies of it merge by taking the marks of both.
+"""
+
+from __future__ import annotations
+
+from quorate.base.numbers import amount_of, total
+from quorate.base.ranges import FLOAT_MAX
+from quorate.dynamo.versions.record_types import CHECKPOINTS_MAX, Cell, Cells, Checkpoint, MarkedSum, StoredValue, Sum
+
+
+def rest_of(amount: int | float, seen: int | float) -> int | float:
+    """What a run has added since its total was `seen`."""
+    return max(-FLOAT_MAX, min(amount_of(total([amount, -seen])), FLOAT_MAX))
+
+
+def as_marked(value: StoredValue) -> MarkedSum | None:
+    """None if `value` is no sum."""
+    if isinstance(value, MarkedSum):
+        return value
+    if isinstance(value, Sum):
+        return MarkedSum(value.run, value.amount, value.amount)
+    return MarkedSum(0, value, value) if isinstance(value, (int, float)) else None
+
+
+def with_mark(cell: Cell, earlier: Cell, reset: bool) -> Cell:
+    """`cell` after a reset or a new lifetime that has seen `earlier`. The same object if that is not of its run."""
+    now, then = as_marked(cell.value), as_marked(earlier.value)
+    if now is None or then is None or (cell.actor, now.run) != (earlier.actor, then.run):
+        return cell
+    if not now.reset < earlier.counter < cell.counter:
+        return cell
+    seen = (earlier.counter, earlier.time, then.total)
+    return _with_value(cell, _reset_at(now, seen) if reset else _with_checkpoints(now, (seen,)))
+
+
+def joined_twins(one: Cell, other: Cell) -> Cell | None:
+    """The merge of two cells with the same name and dot. None: they differ in more than their marks."""
+    left, right = as_marked(one.value), as_marked(other.value)
+    if left is None or right is None or (one.time, left.run, left.total) != (other.time, right.run, right.total):
+        return None
+    if not isinstance(one.value, MarkedSum) and not isinstance(other.value, MarkedSum):
+        return None
+    later = max(left, right, key=lambda value: (value.reset, value.amount))
+    return _with_value(one, _with_checkpoints(later, left.checkpoints + right.checkpoints))
+
+
+def without_expired(cells: Cells, since: int) -> Cells:
+    """The cells from the HLC time `since` on. Checkpoints from before it become resets."""
+    return tuple(
+        [_since(cell, since) if type(cell.value) is MarkedSum else cell for cell in cells if cell.time >= since]
+    )
+
+
+def oldest_time(cell: Cell) -> int:
+    """The HLC time of the first part of `cell` that can expire."""
+    value = cell.value
+    return value.checkpoints[0][1] if type(value) is MarkedSum and value.checkpoints else cell.time
+
+
+def _since(cell: Cell, since: int) -> Cell:
+    value = cell.value
+    assert isinstance(value, MarkedSum)
+    expired = [one for one in value.checkpoints if one[1] < since]
+    return _with_value(cell, _reset_at(value, expired[-1])) if expired else cell
+
+
+def _reset_at(value: MarkedSum, seen: Checkpoint) -> MarkedSum:
+    reset = MarkedSum(value.run, rest_of(value.total, seen[2]), value.total, seen[0])
+    return _with_checkpoints(reset, value.checkpoints)
+
+
+def _with_checkpoints(value: MarkedSum, more: tuple[Checkpoint, ...]) -> MarkedSum:
+    later = sorted({one for one in value.checkpoints + more if one[0] > value.reset})
+    return MarkedSum(value.run, value.amount, value.total, value.reset, tuple(later[-CHECKPOINTS_MAX:]))
+
+
+def _with_value(cell: Cell, value: MarkedSum) -> Cell:
+    return Cell(cell.name, cell.actor, cell.counter, cell.time, value)

@@ -1,0 +1,119 @@
+"""Lets a write of cells wait for the puts that it races with.
+
+A put is *open* until its coordinator has replied. Its second round may reset cells (`dynamo.quorum.second_round`), and
+no record shows whether it will. A reply that is computed from an open put and the cells beside it may therefore fit no
+order of the commands. So the coordinator of the cells reads the key from the put's coordinator, which answers when its
+puts of the key have ended. Puts never wait for this read, so there is no deadlock.
+
+If that node is unreachable or slow, the write counts the put as ended. It usually is, and buckets must stay writable.
+
+Rejected: adding the increment again on top of the put. A drain that had read the first one would count it twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from quorate.base.keyspace import split_storage_key
+from quorate.base.steps import Wait
+from quorate.dynamo.gossip.gather import Answers, ask
+from quorate.dynamo.quorum.put_operation import PutOperation
+from quorate.net.dispatch import Handler
+from quorate.node.batches.put_batches import BatchedPut, PutBatch
+from quorate.node.messages import FLAG_CHANGES_CELLS, FLAG_REPLACES_ALL, Read, ReadAfterPuts, ReadReply, Status
+
+if TYPE_CHECKING:
+    from quorate.dynamo.quorum.coordinator import Coordinator
+
+_TIME_SHARE: Final = 4
+"""A wait takes at most a quarter of the time that the write has left."""
+
+
+class _Watched:
+    """Takes the place of a put's callback, so that puts without a race need no bookkeeping."""
+
+    def __init__(self, callback: Callable[[Any], None]) -> None:
+        self._callback = callback
+        self.watchers: list[Callable[[], None]] = []
+
+    def __call__(self, result: Any) -> None:
+        try:
+            self._callback(result)
+        finally:
+            for watcher in self.watchers:
+                watcher()
+
+
+def _watched(callback: Callable[[Any], None], watcher: Callable[[], None]) -> _Watched:
+    watched = callback if isinstance(callback, _Watched) else _Watched(callback)
+    watched.watchers.append(watcher)
+    return watched
+
+
+def _in_first_round(coordinator: Coordinator, key: bytes) -> list[PutOperation | BatchedPut]:
+    """A put in its second round is left out, because this node already holds its result."""
+    puts: list[PutOperation | BatchedPut] = []
+    for number, one in coordinator.peers.requests.pending.items():
+        if isinstance(one, PutOperation):
+            if one.key == key and (one.waits or not one.decided):
+                puts.append(one)
+        elif isinstance(one, PutBatch) and number > one.id and not one.answered:
+            put = one.requests[number - one.id - 1]
+            if put.key == key and isinstance(put, BatchedPut):
+                puts.append(put)
+    return [put for put in puts if put.flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_CELLS)]  # A DEL changes cells.
+
+
+def _after_own_puts(coordinator: Coordinator, key: bytes, limit_ms: int, then: Callable[[None], None]) -> None:
+    """Call `then` once: when this node's open puts of `key` have ended, or after `limit_ms`."""
+    puts = _in_first_round(coordinator, key)
+    left = len(puts)
+
+    def end(count: int) -> None:
+        nonlocal left
+        is_last, left = 0 < left <= count, left - count
+        if is_last:
+            then(None)
+
+    for put in puts:
+        put.reply = _watched(put.reply, partial(end, 1))
+        if isinstance(put, PutOperation) and put.on_contested is not None:  # It is called instead of the reply.
+            put.on_contested = _watched(put.on_contested, partial(end, 1))
+    if puts:
+        coordinator.ports.scheduler.call_later(limit_ms, partial(end, left))
+    else:
+        then(None)
+
+
+def on_read(coordinator: Coordinator, read: Handler, member: int, message: ReadAfterPuts, age_ms: float) -> None:
+    """`read`: the replica's handler of `Read`."""
+
+    def answer(_: None) -> None:
+        if split_storage_key(message.key)[0] in coordinator.filling.held_back:
+            coordinator.peers.send(member, ReadReply(message.id, Status.NOT_READY))
+        else:
+            read(member, Read(message.id, message.remaining_ms, message.ring_version, message.key, True), age_ms)
+
+    _after_own_puts(coordinator, message.key, message.remaining_ms, answer)
+
+
+async def records_after(coordinator: Coordinator, key: bytes, writers: list[int], left_ms: int) -> list[bytes]:
+    """The records that the other replicas among `writers` hold when the open puts of all `writers` have ended."""
+    peers, view = coordinator.peers, coordinator.view
+    limit_ms = max(1, min(int(coordinator.ports.options.retry_ms), left_ms // _TIME_SHARE))
+    if peers.own_number in writers:
+        await Wait[None](partial(_after_own_puts, coordinator, key, limit_ms))
+    asked = [one for one in view.placement_of(key).homes if one in writers and one != peers.own_number]
+    version = view.version
+
+    def question(number: int) -> ReadAfterPuts:
+        return ReadAfterPuts(number, limit_ms, version, key)
+
+    answers = await Wait[Answers](partial(ask, peers, filter(peers.usable, asked), question, limit_ms))
+    bodies = []
+    for member, answer in answers.items():
+        if answer.status == Status.OK and await coordinator.storage.pages.fetched(member, key, answer.body):
+            bodies.append(answer.body)
+    return bodies if view.version == version else []

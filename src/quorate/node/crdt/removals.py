@@ -1,0 +1,89 @@
+"""Which writes need replicas of their key, and how many.
+
+A write replaces only what the nodes that store it hold. A value that fallbacks accept ends up beside the older one, and
+is shown in its place. A removal would leave the older value in view when the replicas return, and so would a value that
+expires. Both are therefore refused without replicas, unless their context names what they replace.
+
+One replica that holds the key is enough, so both sides of a partition stay writable: it removes what it has, and a
+write that it has not received counts as concurrent. A replica that holds nothing may have missed the value, and needs
+others (`overlap`). If a put has missed a value that was also put without a context, that value expires with it
+(`causality.dotted_version_vectors.live_siblings`).
+
+Rejected: deleting by time when the replicas return. A fast clock would then remove writes that came later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from quorate.dynamo.versions.actor import member_of
+from quorate.node.crdt.changes import (
+    ADOPT,
+    CLEAR,
+    EXCHANGE,
+    ONLY_IF_ABSENT,
+    REMOVE,
+    REMOVE_SEEN,
+    WITHDRAW,
+    Change,
+    keeps_lifetime,
+)
+from quorate.node.crdt.elements import EXPIRY
+from quorate.node.store import PutRequest
+
+NEEDS_REPLICA: Final = (
+    "too few replicas of this key can be reached, and a removal or a lifetime needs them to find the older values"
+)
+
+
+def overlap(n: int, bucket_w: int, w: int) -> int:
+    """How many of `n` replicas include one with each write that `bucket_w` of them have acknowledged. It is one if the
+    bucket, or the request with its `w`, has chosen quorums that need not overlap."""
+    return max(1, min(w, n - bucket_w + 1)) if 2 * bucket_w > n else 1
+
+
+def is_removal(request: PutRequest) -> bool:
+    """True if `request` removes an element or the whole key, now or by an expiry. Replacing the key is no removal."""
+    changes = request.changes
+    if not changes:
+        return request.delete
+    last = changes[-1]
+    action = last.action
+    if action == CLEAR or (action == EXCHANGE and last.value is None):
+        return True
+    if (len(changes) == 1 and _sets_expiry(last)) or (last.action == ADOPT and not last.name):
+        return True
+    return any(_removes(change.action) and change != ONLY_IF_ABSENT for change in changes)
+
+
+def _removes(action: int) -> bool:
+    return action in (REMOVE, REMOVE_SEEN, WITHDRAW)
+
+
+def _sets_expiry(change: Change) -> bool:
+    return change.name == EXPIRY and bool(change.value)
+
+
+def _expires(request: PutRequest) -> bool:
+    """True if `request` replaces the key with a value that has a lifetime of its own, or may have."""
+    changes = request.changes
+    if not changes:
+        return request.ttl_ms > 0 or request.expiry_ms > 0
+    action = changes[1 if len(changes) > 1 and changes[0] == ONLY_IF_ABSENT else 0].action
+    return action in (CLEAR, EXCHANGE) and (keeps_lifetime(changes) or any(map(_sets_expiry, changes)))
+
+
+def needs_replica(
+    request: PutRequest, last_write_wins: bool, members: Collection[int], keepers: Collection[int]
+) -> bool:
+    """True if `request` could leave an older value in view unless replicas see it. `keepers`: those of all regions."""
+    if not is_removal(request) and (last_write_wins or not _expires(request)):
+        return False
+    if request.changes or request.context is None:
+        return True
+    clock = request.context.clock
+    if not clock:
+        return last_write_wins  # Otherwise the empty context asks to replace nothing.
+    # A context that only fallbacks have written does not cover the value that their write was meant to replace.
+    return all(member_of(actor) in members and member_of(actor) not in keepers for actor in clock)

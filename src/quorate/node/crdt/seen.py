@@ -1,0 +1,54 @@
+"""What a client has read of one string, field or member, so that `changes.REMOVE_SEEN` can remove exactly that."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from quorate.base.errors import CallerError
+from quorate.dynamo.versions.dotted_version_vectors import latest_of, name_of_put, without_unread_strings
+from quorate.dynamo.versions.record_types import Actor, Cell, Context, Sibling
+from quorate.dynamo.versions.version_vectors import end_of_block
+from quorate.node.crdt.elements import COUNTER
+from quorate.node.crdt.sums import marks_for
+
+_DECODER = msgspec.msgpack.Decoder(Context)
+
+
+def of_string(context: Context, siblings: Iterable[Sibling]) -> bytes:
+    """`context`: that of the read. Its marks hold the totals of the runs. `siblings`: what the read has returned."""
+    marks = tuple([mark for mark in context.marks if mark.name == COUNTER])
+    context = without_unread_strings(context)
+    names = latest_of(tuple(map(name_of_put, siblings)))
+    return msgspec.msgpack.encode(
+        Context(context.clock, ended=names, marks=marks, shown=context.shown, since=context.since)
+    )
+
+
+def of_cells(cells: Iterable[Cell]) -> bytes:
+    """`cells`: those of one name, as readers get them. Their sums lack what had been reset before."""
+    cells = list(cells)
+    clock: dict[Actor, int] = {}
+    for cell in cells:
+        clock[cell.actor] = max(cell.counter, clock.get(cell.actor, 0))
+    since = min([cell.time for cell in cells], default=0)  # The clock also covers older cells that had expired.
+    return msgspec.msgpack.encode(Context(clock, marks=tuple(marks_for(cells)), since=since))
+
+
+def includes(context: Context, string: Sibling) -> bool:
+    """True if the client has read `string`, or the first round of the same put (`name_of_put`)."""
+    if string.time < context.since:
+        return False
+    known = context.clock.get(string.actor, 0)
+    if context.marks and (context.shown is None or string.actor in context.shown):
+        known = end_of_block(known)  # The read showed a sum in place of the string, so it does not name the put.
+    return known >= string.counter or string.operation in context.ended
+
+
+def decode(value: bytes) -> Context:
+    """Raises `CallerError`."""
+    try:
+        return _DECODER.decode(value)
+    except msgspec.DecodeError as error:
+        raise CallerError(f"the versions to remove are malformed: {error}") from error

@@ -1,0 +1,171 @@
+"""A sorted set as readers see it: by name and by score.
+
+A paged one stores both orders. For others the order by score is computed. Large ones of an old release keep it in a
+cache until a write pages them.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right, insort
+from operator import attrgetter, itemgetter
+from typing import Final, NamedTuple
+
+from quorate.base.keyspace import prefix_end
+from quorate.dynamo.versions.record_types import Cells
+from quorate.node.crdt.elements import SET, SORTED_SET, lone_scores, value_of, values
+from quorate.node.crdt.merge import differences
+from quorate.node.pages import tree
+from quorate.node.pages.layout import entry_in, order_key
+from quorate.node.pages.members import Members, PagedMembers, bounded
+
+Entry = tuple[float, bytes]
+"""(score, member)"""
+_FEW: Final = 20
+"""If more than one cell in so many is new, all members are sorted again."""
+_score: Final = itemgetter(0)
+_name: Final = attrgetter("name")
+
+
+class Place(NamedTuple):
+    """Where a range begins or ends: before all that is equal to `value`, or after it. None: at the end."""
+
+    value: float | bytes | None
+    after: bool
+
+
+class SortedSet:
+    """A sorted set; or a set, whose members all have the score 1, as in Redis."""
+
+    __slots__ = ("_members", "_ranked", "cells")
+
+    def __init__(self, cells: Cells) -> None:
+        self.cells = cells
+        self._members = Members(cells)
+        self._ranked: list[Entry] | None = None
+
+    @property
+    def ranked(self) -> list[Entry]:
+        """All members, by score, and those of one score by name. Not to be changed."""
+        if self._ranked is None:
+            self._ranked = sorted(self.entries())
+        return self._ranked
+
+    def followed_by(self, cells: Cells) -> SortedSet:
+        """The sorted set that these cells are. If few of them are new, its order is worked out of this one's."""
+        new = SortedSet(cells)
+        if self._ranked is None:
+            return new
+        gone, added = differences(self.cells, cells)
+        changed = [cell.name for cell in gone + added]
+        if len(changed) > len(cells) // _FEW:
+            return new
+        new._ranked = ranked = list(self._ranked)
+        for name in dict.fromkeys(changed):
+            member = name[1:]
+            old_score, score = self.score(member), new.score(member)
+            if old_score is not None:
+                del ranked[bisect_left(ranked, (old_score, member))]
+            if score is not None:
+                insort(ranked, (score, member))
+        return new
+
+    def entries(self) -> list[Entry]:
+        """All members, by name."""
+        return _entries(self.cells)
+
+    def score(self, member: bytes) -> float | None:
+        found = self._members.named(SORTED_SET + member)
+        return _number(value_of(found)) if found else None
+
+    def rank(self, member: bytes) -> int | None:
+        """How many members come before it."""
+        score = self.score(member)
+        return None if score is None else bisect_left(self.ranked, (score, member))
+
+    def __len__(self) -> int:
+        return len(self._members if self._ranked is None else self._ranked)
+
+    def by_rank(self, begin: int, end: int) -> list[Entry]:
+        """Those with 0 ≤ begin ≤ rank < end."""
+        return self.ranked[begin:end]
+
+    def by_name(self, begin: int, end: int) -> list[Entry]:
+        """The same in the order of the names."""
+        return _entries(self._members.slice(begin, end))
+
+    def score_index(self, place: Place) -> int:
+        return (bisect_right if place.after else bisect_left)(self.ranked, place.value, key=_score)
+
+    def name_index(self, place: Place) -> int:
+        if place.value is None:
+            return len(self)
+        assert isinstance(place.value, bytes)
+        return self._members.index(SORTED_SET + place.value + (b"\0" if place.after else b""))
+
+
+class PagedSortedSet(SortedSet):
+    """It has no `cells`, and so no `ranked` and no `entries`. Every method may raise `PagesMissing`."""
+
+    __slots__ = ("_paged",)
+
+    def __init__(self, members: PagedMembers) -> None:
+        super().__init__(())
+        self._members = self._paged = members
+
+    def rank(self, member: bytes) -> int | None:
+        score = self.score(member)
+        return None if score is None else self._index(order_key(score, member))
+
+    def by_rank(self, begin: int, end: int) -> list[Entry]:
+        return list(map(entry_in, bounded(tree.between(self._paged.pages, self._paged.shown.order, begin, end))))
+
+    def score_index(self, place: Place) -> int:
+        assert isinstance(place.value, float)
+        key = order_key(place.value)
+        return self._index(prefix_end(key) if place.after else key)
+
+    def _index(self, key: bytes) -> int:
+        return tree.index(self._paged.pages, self._paged.shown.order, key)
+
+
+def _entries(cells: Cells) -> list[Entry]:
+    if cells and cells[0].name[:1] == SET:
+        return [(1.0, name) for name, _ in values(cells)]
+    if len(set(map(_name, cells))) < len(cells):
+        return [(_number(value), name) for name, value in values(cells)]
+    # Nearly always, nothing is concurrent. This takes a fifth of the time.
+    return list(zip(lone_scores(cells), [cell.name[1:] for cell in cells], strict=True))
+
+
+def _number(value: object) -> float:
+    assert isinstance(value, float)
+    return value
+
+
+class RecentSortedSets:
+    """Large sorted sets that were read last, so that their order is not worked out again for each read."""
+
+    def __init__(self, members_min: int, members_max: int) -> None:
+        self._members_min = members_min
+        """Smaller ones are not worth a place."""
+        self._members_max = members_max
+        """Of all of them together."""
+        self._members = 0
+        self._sets: dict[bytes, SortedSet] = {}
+        """By the key's name, least recently used first."""
+
+    def read(self, name: bytes, cells: Cells) -> SortedSet:
+        """The sorted set with these cells."""
+        if len(cells) < self._members_min:
+            return SortedSet(cells)
+        found = self._sets.pop(name, None)
+        if found is None:
+            found = SortedSet(cells)
+        else:
+            self._members -= len(found.cells)
+            found = found.followed_by(cells)
+        self._sets[name] = found
+        self._members += len(cells)
+        while self._members > self._members_max and len(self._sets) > 1:
+            self._members -= len(self._sets.pop(next(iter(self._sets))).cells)
+        return found

@@ -1,0 +1,694 @@
+"""What typed commands do to the values of a key, and what they reply.
+
+Writes of one key that wait for each other are applied one after the other, and become one event (`cell_events`).
+"""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from math import isinf, isnan
+from operator import attrgetter
+from typing import Final
+
+from quorate.base.errors import CallerError, WrongType
+from quorate.base.limits import BYTES_PAGED_MAX, CELLS_BYTES_MAX, CELLS_MAX, MEMBERS_PAGED_MAX
+from quorate.base.numbers import amount_of, number_of, refuse_overflow, text_of, total
+from quorate.base.ranges import COUNT_MAX
+from quorate.dynamo.versions.dotted_version_vectors import as_blind, name_of_put
+from quorate.dynamo.versions.record_types import (
+    VALUE,
+    Actor,
+    Cell,
+    Cells,
+    CellValue,
+    Context,
+    Mark,
+    MarkedSum,
+    Record,
+    Sibling,
+    StoredValue,
+    Sum,
+)
+from quorate.dynamo.versions.version_vectors import covers
+from quorate.dynamo.versions.write_rules import Rules
+from quorate.node.crdt import elements as read
+from quorate.node.crdt import rescoring, seen, sketches
+from quorate.node.crdt.changes import (
+    ADD,
+    ADDED,
+    ADOPT,
+    ASSIGN,
+    CHANGED,
+    CLAIM_SOURCE,
+    CLEAR,
+    CONTINUED,
+    EXCHANGE,
+    GET_AND_EXPIRE,
+    IF_ABSENT,
+    IF_GREATER,
+    IF_KEY_PRESENT,
+    IF_LESS,
+    IF_PRESENT,
+    IF_SCORE_WITHIN,
+    IF_UNCHANGED,
+    KEEP_LIFETIME,
+    NO_MARKS,
+    NOT_CONTINUED,
+    PATCH,
+    RAISE,
+    RELEASE,
+    REMOVE,
+    REMOVE_SEEN,
+    RESCORE,
+    SWAP_LIFETIME,
+    UNCHANGED,
+    WITHDRAW,
+    Change,
+    Outcome,
+    content_type_in,
+    continued_time,
+    place_in,
+)
+from quorate.node.crdt.events import NOTHING_KEPT, CellEvent
+from quorate.node.crdt.hyperloglog import REGISTERS
+from quorate.node.crdt.merge import place_of
+from quorate.node.crdt.sums import is_run, marks_for, run_of, without_marked
+from quorate.node.expiry.kept_expiry import KeptLifetime, lifetime_to_keep
+from quorate.node.expiry.key_epochs import holds_values, is_replaced_after
+
+_name: Final = attrgetter("name")
+_CELL_BYTES: Final = 40
+"""What a cell takes beside its name, and beside a value of more than a few bytes."""
+_FLOAT_INTEGERS_END: Final = 1 << 53
+"""A float holds every integer below this."""
+_NO_INTEGER: Final = {
+    read.COUNTER: "value is not an integer or out of range",
+    read.HASH: "hash value is not an integer",
+}
+_NO_FLOAT: Final = {read.COUNTER: "value is not a valid float", read.HASH: "hash value is not a float"}
+
+
+def _added(score: float, amount: float) -> float:
+    """Raises `CallerError` if the scores are infinities that cancel each other out."""
+    new = score + amount
+    if isnan(new):
+        raise CallerError("resulting score is not a number (NaN)")
+    return new
+
+
+def _stored_sum(sum_: int | Decimal, amount: int | float) -> int | float:
+    """A partial sum to which `amount` was added, as a cell holds it. Raises `CallerError` if it cannot."""
+    refuse_overflow(sum_)
+    if isinstance(sum_, int):
+        return sum_
+    if abs(sum_) >= _FLOAT_INTEGERS_END:  # A float would round whole increments away.
+        if sum_ == int(sum_) and abs(sum_) <= COUNT_MAX:
+            return int(sum_)
+        if isinstance(amount, int):
+            raise CallerError("increment or decrement would overflow")
+    return float(sum_)
+
+
+def _size_of(name: bytes, value: StoredValue) -> int:
+    """What a cell takes in bytes, about."""
+    return len(name) + _CELL_BYTES + (len(value) if isinstance(value, bytes) else 0)
+
+
+class CellWrite:
+    """Applies changes to `record`; `result` is what comes of it."""
+
+    def __init__(
+        self,
+        record: Record | None,
+        actor: Actor,
+        time: int,
+        now_ms: int,
+        rules: Rules | None = None,
+        size_bytes: int = -1,
+        beside: tuple[int, int] | None = None,
+    ) -> None:
+        """`time`: an HLC time later than everything in `record`. `size_bytes`: of the encoded record; -1: not known.
+
+        `beside`: the members and bytes that are in pages, if `record` is an excerpt. None: it cannot be paged.
+        """
+        self._beside = beside or (0, 0)
+        self._limits = (CELLS_MAX, CELLS_BYTES_MAX) if beside is None else (MEMBERS_PAGED_MAX, BYTES_PAGED_MAX)
+        self._record = record if record is not None else Record({}, [])
+        self.event = event = CellEvent(self._record, actor, time, now_ms, rules or Rules())
+        self._linear = rules is not None and rules.linear
+        self._actor = actor
+        self._counter = event.counter
+        self._last_counter = event.counter
+        self._siblings = event.found.siblings
+        self._cells = event.found.cells
+        self._written: dict[bytes, list[Cell]] = {}
+        """The cells that were changed, as they are now."""
+        self._resets: list[bytes] = []
+        self.changed = False
+        """Is there anything to store?"""
+        self.rehearsed: list[Outcome] | CallerError | None = None
+        """The result of `apply`, if it was worked out before (`node.pages.long_writes`)."""
+        self._shown: bytes | None = None
+        """The type that readers see; None: to be found out."""
+        self._revealed: bytes | None = None
+        self._growth = (0, 0)
+        """What the changes of one request add at most: cells and bytes."""
+        self._room = (0, 0)
+        """What may be added before all cells are counted again: counting takes longer than a change."""
+        if size_bytes >= 0:
+            count = len(self._cells)
+            size_bytes += _CELL_BYTES * count + self._beside[1]
+            self._room = (self._limits[0] - count - self._beside[0], self._limits[1] - size_bytes)
+
+    @property
+    def dot(self) -> tuple[Actor, int]:
+        return (self._actor, self._counter)
+
+    def apply(self, changes: tuple[Change, ...]) -> list[Outcome]:
+        """Make these changes, all or none of them. Raises `CallerError`, `WrongType`."""
+        event, rehearsed = self.event, self.rehearsed
+        if rehearsed is not None:
+            if isinstance(rehearsed, CallerError):
+                raise rehearsed
+            return rehearsed
+        if CLAIM_SOURCE <= changes[0].action <= RELEASE:
+            return [1]  # It has only waited for earlier writes.
+        if changes[0].action != CLEAR and not (changes[0].action == REMOVE_SEEN and changes[0].name == read.COUNTER):
+            self._refuse_other_type(read.COUNTER if changes[0].action == EXCHANGE else changes[0].name[:1])
+        if changes[-1].action == KEEP_LIFETIME:
+            return self._apply_keeping_lifetime(changes[:-1])
+        before = (dict(self._written), self._cells, self._siblings, self.changed, event.cleared, event.may_spare)
+        lifetime = (event.since, event.expiry_ms, event.own, event.sets_lifetime, event.drops_lifetime, event.kept)
+        self._growth, self._resets = (0, 0), []
+        try:
+            outcomes = [self._apply(change) for change in changes]
+            self._refuse_growth()
+        except CallerError:
+            self._shown = None
+            self._written, self._cells, self._siblings, self.changed, event.cleared, event.may_spare = before
+            event.since, event.expiry_ms, event.own, event.sets_lifetime, event.drops_lifetime, event.kept = lifetime
+            raise
+        event.reset_names.update(self._resets)
+        return outcomes
+
+    def _apply_keeping_lifetime(self, changes: tuple[Change, ...]) -> list[Outcome]:
+        """They write a string. A patch or a condition can be refused, but before anything has changed."""
+        event, kept, edited = self.event, self._lifetime_to_keep(), [] if self._string() else self._siblings
+        outcomes: list[Outcome] = [self._patch(one) if one.action == PATCH else self._apply(one) for one in changes]
+        event.kept, event.expiry_ms, event.own = kept, max(0, kept.expiry_ms), kept.expiry_ms >= 0
+        event.note_edit_of(edited)
+        outcomes.append(None)
+        return outcomes
+
+    def _lifetime_to_keep(self) -> KeptLifetime:
+        """That of the record, as the earlier requests of this event have left it."""
+        event = self.event
+        if not self.changed:
+            return lifetime_to_keep(self._record, event.now_ms)
+        if not self._siblings and not self._now():
+            return NOTHING_KEPT
+        kept = event.kept if event.cleared else lifetime_to_keep(self._record, event.now_ms)
+        if event.sets_lifetime:
+            kept = kept.changed(event.time, event.now_ms, event.expiry_ms)
+        return KeptLifetime(kept.origin, kept.changes, event.expiry_ms if event.own else -1, kept.stamp)
+
+    def _patch(self, change: Change) -> int:
+        strings = read.with_counter(self._siblings, self._counted(self._at(read.COUNTER)))
+        old, content_type = (strings[-1].value, strings[-1].content_type) if strings else (b"", "")
+        (offset, bytes_max), part = place_in(change), change.value
+        assert isinstance(part, bytes)
+        offset = len(old) if offset < 0 else offset
+        size = max(len(old), offset + len(part))
+        if size > bytes_max:
+            raise CallerError(f"a value has at most {bytes_max} bytes; this one has {size}")
+        value = b"".join([old[:offset].ljust(offset, b"\0"), part, old[offset + len(part) :]])
+        since = self._since_for(value)
+        self._clear_for_edit(size)
+        self.event.since = since
+        if content_type == read.NUMBER_TYPE and value != old:
+            content_type = ""  # An edited number is unlikely to be JSON.
+        self._write_string(value, content_type, blind=False)
+        return size
+
+    def take_back(self, name: bytes, dot: tuple[Actor, int]) -> None:
+        """Remove what the event `dot` wrote under `name`."""
+        self._written[name] = [cell for cell in self._at(name) if cell.dot != dot]
+        self._shown = None
+
+    def correct(self, name: bytes, dot: tuple[Actor, int], value: bytes) -> None:
+        """Replace what the event `dot` wrote under `name`, if it is still there."""
+        self._written[name] = [self.event.cell(name, value) if cell.dot == dot else cell for cell in self._at(name)]
+
+    def reveal(self, kind: bytes) -> bool:
+        """Accept changes to the cells of this type although a concurrent type hides them. False: none are hidden."""
+        cells = self._now()
+        is_hidden = bool(kind and read.cells_of_type(cells, kind)) and read.shown_type(self._siblings, cells) != kind
+        if is_hidden:
+            self._revealed = kind
+        return is_hidden
+
+    def _refuse_other_type(self, kind: bytes) -> None:
+        if not self._shown:
+            self._shown = read.shown_type(self._siblings, self._now())
+            if not self._shown:
+                self.event.begin_generation()
+        if self._shown and kind not in (self._shown, read.EXPIRY) and kind != self._revealed:
+            raise WrongType(read.wrong_type(self._shown, kind))
+
+    def _now(self) -> Cells:
+        """All cells as they are by now."""
+        if not self._written:
+            return self._cells
+        cells: list[Cell] = []
+        at = 0
+        for name in sorted(self._written) if len(self._written) > 1 else list(self._written):
+            begin = read.index_of_name(self._cells, name)
+            cells += self._cells[at:begin]
+            written = self._written[name]
+            cells += sorted(written, key=place_of) if len(written) > 1 else written
+            at = begin
+            while at < len(self._cells) and self._cells[at].name == name:
+                at += 1
+        cells += self._cells[at:]
+        return tuple(cells)
+
+    def _at(self, name: bytes) -> list[Cell]:
+        found = self._written.get(name)
+        return list(read.cells_of(self._cells, name)) if found is None else found
+
+    def _counted(self, cells: list[Cell]) -> Cells:
+        """`cells` of one name, without the increments that were reset."""
+        return without_marked(tuple(cells), self.event.marks)
+
+    def _value(self, cells: list[Cell]) -> CellValue:
+        """What the cells of one name hold; None if there are none."""
+        counted = self._counted(cells)
+        return read.value_of(counted) if counted else None
+
+    def _reset(self, name: bytes, cells: list[Cell]) -> None:
+        """Replace everything that has this name."""
+        self._written[name] = cells
+        self._resets.append(name)
+        self.changed = True
+        if not cells:
+            self._shown = None
+
+    def _apply(self, change: Change) -> Outcome:
+        name, action = change.name, change.action
+        if action in (CLEAR, ADOPT):
+            self.changed |= action == ADOPT and bool(name)  # `node.pages.partial_records.RecordWrite` adds the tree.
+            return self._clear()
+        if action == EXCHANGE:
+            return self._exchange(change)
+        cells = self._at(name)
+        if change.conditions:
+            if (time := continued_time(change)) >= 0:
+                return self._continue(time)
+            if not self._meets(change, cells):
+                return None
+        if name == read.EXPIRY and action == ASSIGN:
+            return self._set_lifetime(change.value)
+        if action in (SWAP_LIFETIME, GET_AND_EXPIRE):
+            return self._swap_lifetime(change)
+        if action == REMOVE:
+            return self._remove(change, cells) if cells else 0
+        if action == REMOVE_SEEN:
+            assert isinstance(change.value, bytes)
+            return self._remove_seen(name, cells, seen.decode(change.value))
+        if action == WITHDRAW:
+            return self._withdraw(name, cells, change.value)
+        return self._write(change, cells)
+
+    def _write(self, change: Change, cells: list[Cell]) -> Outcome:
+        """Apply a change that leaves a value among `cells`."""
+        name, action = change.name, change.action
+        added = not cells or action not in (ASSIGN, RESCORE)
+        if not self._written and self.event.found.expired:
+            self.event.require_room()
+        self._growth = (self._growth[0] + added, self._growth[1] + _size_of(name, change.value))
+        if action == ADD:
+            return self._add(name, cells, change.value)
+        if action == RAISE:
+            return self._raise(name, cells, change.value)
+        if action == RESCORE:
+            return self._rescore(name, cells, change.value)
+        if action != ASSIGN:
+            raise CallerError("a claim must be the only change of its request")
+        self._reset(name, [self.event.cell(name, change.value)])
+        if not cells:
+            return ADDED
+        return CHANGED if read.value_of(self._written[name]) != self._value(cells) else UNCHANGED
+
+    def _rescore(self, name: bytes, cells: list[Cell], how: CellValue) -> int:
+        before = self._value(cells)
+        assert isinstance(how, bytes) and (before is None or isinstance(before, float))
+        score = rescoring.applied(how, before)
+        if score is None or (before is not None and read.score_of(score) == read.score_of(before)):
+            return UNCHANGED  # An assignment would undo a concurrent removal.
+        self._reset(name, [self.event.cell(name, read.score_of(score))])
+        return CHANGED
+
+    def _remove(self, change: Change, cells: list[Cell]) -> Outcome:
+        score = self._value(cells) if change.value == b"" else None
+        if change.value == b"" and self._has_expired(change.name):
+            self._take(change.name)
+        else:
+            self._reset(change.name, [])
+        return read.score_of(score) if isinstance(score, float) else 1
+
+    def _keeps_expired(self) -> bool:
+        return self.event.merges and not self.event.cleared and bool(self.event.found.expired)
+
+    def _has_expired(self, name: bytes) -> bool:
+        return self._keeps_expired() and bool(read.cells_of(self.event.found.expired, name))
+
+    def _take(self, name: bytes) -> None:
+        """Remove what lives under this name, for a client. Expired values stay: no client has got them, and the other
+        side of a partition may have prolonged them."""
+        event, cells = self.event, self._at(name)
+        event.seen_marks += marks_for([cell for cell in cells if cell.actor != self._actor])
+        event.remove_copies(cells)
+        if name == read.COUNTER:
+            event.remove_strings([one.dot for one in self._siblings])
+            self._siblings = []
+        self._written[name], self._shown, self.changed = [], None, True
+
+    def _set_lifetime(self, expiry_ms: CellValue) -> int:
+        assert isinstance(expiry_ms, int)
+        event = self.event
+        had_one = event.own or bool(event.expiry_ms)
+        event.expiry_ms, event.own, event.sets_lifetime = max(0, expiry_ms), expiry_ms >= 0, expiry_ms >= 0
+        event.drops_lifetime = expiry_ms < 0 and event.merges
+        self.changed = True
+        return CHANGED if had_one else ADDED
+
+    def _swap_lifetime(self, change: Change) -> Outcome:
+        event = self.event
+        found: Outcome = event.expiry_after_write() if self.changed else event.expiry_ms
+        if change.action == GET_AND_EXPIRE:
+            self._refuse_other_type(read.COUNTER)
+            strings = read.with_counter(self._siblings, self._counted(self._at(read.COUNTER)))
+            if not strings:
+                return None
+            found = strings[-1].value
+        self._set_lifetime(change.value)
+        return found
+
+    def _continue(self, time: int) -> Outcome:
+        since = self.event.since
+        if not self._shown or since > time or is_replaced_after(self._record, time):
+            raise CallerError(NOT_CONTINUED)
+        return CONTINUED if since else None  # A transaction's copies and old records have no generations.
+
+    def _meets(self, change: Change, cells: list[Cell]) -> bool:
+        conditions = change.conditions
+        if conditions == IF_UNCHANGED:
+            self._refuse_unread(change, cells)
+            return False  # Nothing is removed.
+        if conditions & IF_KEY_PRESENT:
+            return bool(self._siblings) or read.has_names(self._now())
+        if (conditions & IF_ABSENT and cells) or (conditions & IF_PRESENT and not cells):
+            return False
+        if cells and conditions & IF_SCORE_WITHIN:
+            score, bounds = self._value(cells) or 0.0, change.value
+            assert isinstance(score, float) and isinstance(bounds, bytes)
+            return read.score_in(bounds[:8]) <= score <= read.score_in(bounds[8:])
+        if not cells or not conditions & (IF_GREATER | IF_LESS):
+            return True
+        old = self._value(cells) or 0.0
+        assert isinstance(old, float), "only scores are compared"
+        given = read.score_in(change.value)
+        new = _added(old, given) if change.action == ADD else given
+        return new > old if conditions & IF_GREATER else new < old
+
+    def _refuse_unread(self, change: Change, cells: list[Cell]) -> None:
+        read_clock = seen.decode(change.value if isinstance(change.value, bytes) else b"").clock
+        dots = [cell.dot for cell in self._counted(cells)]
+        if change.name == read.COUNTER:
+            dots += [one.dot for one in self._siblings]
+        if not dots or not all(covers(read_clock, *dot) for dot in dots):
+            raise WrongType("the value has changed since it was read")
+
+    def _add(self, name: bytes, cells: list[Cell], amount: CellValue) -> Outcome:
+        """Add to this actor's own sum in the cell."""
+        if name[:1] == read.SORTED_SET:
+            return self._add_to_score(name, cells, read.score_in(amount))
+        assert isinstance(amount, (int, float))
+        own = self._own_sum(cells)
+        number = self._sum(name, cells, amount)
+        if name == read.COUNTER and not self.event.merges and self._string() is not None:
+            self._write_string(text_of(number))
+        elif not self.event.merges and own is None and self._assigned_now(cells):
+            self._written[name] = [self.event.cell(name, text_of(number))]
+        else:
+            sum_ = total([0 if own is None else read.amount_in(own.value) or 0, amount])
+            self._write_sum(name, cells, own, _stored_sum(sum_, amount))
+        self.changed = True
+        return number if isinstance(number, int) and isinstance(amount, int) else text_of(number)
+
+    def _add_to_score(self, name: bytes, cells: list[Cell], amount: float) -> bytes:
+        """The same in a sorted set. What is infinite stays so, whatever is added, so it is assigned."""
+        before = self._value(cells) or 0.0
+        assert isinstance(before, float)
+        score = _added(before, amount)
+        own = self._own_sum(cells)
+        added = amount if own is None else amount + float(read.amount_in(own.value) or 0)
+        if isinf(score) or isinf(added) or (not self.event.merges and own is None and self._assigned_now(cells)):
+            self._reset(name, [self.event.cell(name, read.score_of(score))])
+        else:
+            self._write_sum(name, cells, own, added)
+            if self._linear and self._value(self._written[name]) != score:  # The partial sum has rounded otherwise.
+                self._reset(name, [self.event.cell(name, read.score_of(score))])
+                self._write_sum(name, self._written[name], None, 0)  # It shows that the score includes increments.
+        self.changed = True
+        after = self._value(self._written[name])  # The last digit may be another one than that of `score`.
+        assert isinstance(after, float)
+        return read.score_of(after)
+
+    def _write_sum(self, name: bytes, cells: list[Cell], own: Cell | None, amount: int | float) -> None:
+        """Continue the run `own`, or begin one."""
+        event = self.event
+        others = [cell for cell in cells if cell is not own]
+        counter = self._counter
+        if any(cell.actor == self._actor and cell.counter == counter for cell in others):
+            counter = self._last_counter = counter + 1  # This event has assigned the cell, which took its first number.
+        value = Sum(self._counter if own is None else run_of(own)[2], amount) if event.merges else amount
+        self._written[name] = [*others, Cell(name, self._actor, counter, event.time, value)]
+
+    def _own_sum(self, cells: list[Cell]) -> Cell | None:
+        """The run that this actor continues. One that was reset in part stays as it is, and so does a register's."""
+        marks, merges = self.event.marks, self.event.merges
+        for cell in cells:
+            value = cell.value
+            if cell.actor != self._actor or read.amount_in(value) is None:
+                continue
+            if merges and not (isinstance(value, Sum) and value.run):
+                continue
+            if not (marks and run_of(cell) in marks) and not (type(value) is MarkedSum and value.reset):
+                return cell
+        return None
+
+    def _assigned_now(self, cells: list[Cell]) -> bool:
+        """Has this very event replaced all that was there?"""
+        return len(cells) == 1 and cells[0].dot == self.dot
+
+    def _sum(self, name: bytes, cells: list[Cell], amount: int | float) -> int | Decimal:
+        """What a hash's field or a string is after `amount` was added to it."""
+        kind = name[:1]
+        value: CellValue
+        if kind == read.COUNTER:
+            text = self._siblings[-1].value if self._siblings else None
+            value = read.text_with(text, read.amounts_in(self._counted(cells))) if cells else text
+        else:
+            value = self._value(cells)
+        assert value is None or isinstance(value, bytes)
+        before = 0 if value is None else number_of(value)
+        if isinstance(amount, int) and not isinstance(before, int):
+            raise CallerError(_NO_INTEGER[kind])
+        if before is None:
+            raise CallerError(_NO_FLOAT[kind])
+        result = total([before, amount])
+        refuse_overflow(result)
+        return result
+
+    def _raise(self, name: bytes, cells: list[Cell], registers: CellValue) -> int:
+        assert isinstance(registers, bytes)
+        event, counted = self.event, self._counted(cells)
+        raises = not counted or not sketches.includes(counted, registers)
+        own = [cell for cell in counted if cell.actor == self._actor]
+        if event.merges and len(registers) == REGISTERS:
+            after = sketches.Writer(event.cell(name, registers), event.now_ms, *event.horizon()).add(own, raises)
+        else:
+            after = [event.cell(name, sketches.union(own, registers))] if raises else None
+        if after is None:
+            # Most additions to a large sketch raise nothing. They still restart the bucket's `ttl`.
+            self.changed |= event.expiry_after_write() != event.expiry_ms
+            return 0
+        self._last_counter = max(self._last_counter, after[-1].counter)
+        # Cells that stay keep their stored form, without the effect of marks.
+        staying = [cell.dot for cell in after[:-1]]
+        self._written[name] = [*[one for one in cells if one.actor != self._actor or one.dot in staying], after[-1]]
+        self.changed = True
+        return int(raises)
+
+    def _clear(self) -> int:
+        had = bool(self._siblings) or bool(self._now())
+        self._written = {}
+        self._cells = ()
+        self._siblings = []
+        self._shown = None
+        self.event.cleared, self.event.may_spare, self.event.kept = True, False, NOTHING_KEPT
+        self.event.begin_generation()
+        # What has expired goes too: a longer lifetime from elsewhere must not bring back what was deleted.
+        self.changed |= had or holds_values(self._record)
+        return int(had)
+
+    def _clear_for_edit(self, new_bytes: int) -> None:
+        """As `_clear`, but expired strings stay if they may have been prolonged elsewhere. Raises `CallerError`."""
+        event, may_spare = self.event, self.event.may_spare
+        event.spare_strings(new_bytes)
+        self._clear()
+        event.may_spare = may_spare
+
+    def _exchange(self, change: Change) -> bytes | None:
+        strings = read.with_counter(self._siblings, self._counted(self._at(read.COUNTER)))
+        self.event.taken += map(name_of_put, self._siblings[-1:])
+        if change.value is None:
+            self._clear_taken()
+            return strings[-1].value if strings else None
+        assert isinstance(change.value, bytes)
+        self.event.note_edit_of([])  # It may have read a delete.
+        spares = self._has_expired(read.COUNTER) or (bool(change.name) and self._keeps_expired())
+        if spares and len(self._now()) == len(self._at(read.COUNTER)):
+            self._take(read.COUNTER)
+            self.event.forget_lifetime()
+        elif change.name:
+            self._clear_for_edit(len(change.value))
+        else:
+            since = self._since_for(change.value)
+            self._clear()
+            self.event.since = since
+        self._write_string(change.value, content_type_in(change), blind=not change.name)
+        return strings[-1].value if strings else None
+
+    def _since_for(self, value: bytes) -> int:
+        """When the generation begins of a string that replaces what the command has read. Text hides increments."""
+        return self.event.time if number_of(value) is None else self.event.since_after_drain()
+
+    def _clear_taken(self) -> None:
+        """Remove the string or counter that a client takes."""
+        event, sums = self.event, self._at(read.COUNTER)
+        if not event.merges or event.cleared or len(self._now()) > len(sums):
+            self._clear()
+        elif not self._siblings and not sums:
+            return
+        elif not event.found.expired and not event.expired_strings():
+            self._clear()
+        else:
+            self._take(read.COUNTER)
+
+    def _remove_seen(self, name: bytes, cells: list[Cell], context: Context) -> int:
+        event, clock = self.event, context.clock
+        strings = [one for one in self._siblings if name == read.COUNTER and seen.includes(context, one)]
+        gone = [cell for cell in cells if covers(clock, *cell.dot) and cell.time >= context.since]
+        copies = event.remove_copies(gone)
+        kept = [cell for cell in cells if cell not in gone and place_of(cell) not in copies]
+        marks = marks_for(gone) + self._marks_of_continued(name, kept, context)
+        if not strings and not gone and not marks:
+            self._note_taken(context.ended)
+            return 0
+        if not event.merges and (gone or marks):
+            raise CallerError(NO_MARKS)
+        event.seen_marks += marks
+        event.taken += map(name_of_put, strings)
+        for mark in marks:
+            run = (name, mark.actor, mark.run)
+            if run not in event.marks or event.marks[run].counter < mark.counter:
+                event.marks[run] = mark
+        event.remove_strings([one.dot for one in strings])
+        self._siblings = [one for one in self._siblings if one not in strings]
+        self._written[name] = kept if self._counted(kept) else []
+        self._shown = None
+        self.changed = True
+        is_empty = name == read.COUNTER and not self._siblings and not read.has_names(self._now())
+        if is_empty and not (event.merges and (event.found.expired or event.expired_strings())):
+            self._clear()  # As in `_clear_taken`.
+        return 1
+
+    def _note_taken(self, puts: tuple[int, ...]) -> None:
+        """Another write has replaced their values, but a second round could still bring those back."""
+        event = self.event
+        if event.found.lives or not holds_values(self._record):  # An expired value may have been prolonged elsewhere.
+            event.taken += puts
+            self.changed |= bool(puts) and event.names_taken()
+
+    def _marks_of_continued(self, name: bytes, cells: list[Cell], context: Context) -> list[Mark]:
+        """Marks for the runs among `cells` that have grown since they were read."""
+        runs = [run_of(cell) for cell in cells if is_run(cell)]
+        marks = []
+        for mark in context.marks:
+            run = (name, mark.actor, mark.run)
+            earlier = self.event.marks.get(run)
+            if run not in runs or (earlier is not None and earlier.counter >= mark.counter):
+                continue
+            amount = mark.amount
+            if earlier is not None and name != read.COUNTER:  # The reader of a collection got only the rest.
+                amount = amount_of(total([amount, earlier.amount]))
+            marks.append(Mark(name, mark.actor, mark.run, mark.counter, mark.time, amount, True))
+        return marks
+
+    def _withdraw(self, name: bytes, cells: list[Cell], value: CellValue) -> int:
+        if name == read.COUNTER:
+            strings = read.with_counter(self._siblings, self._counted(cells))
+            if strings and strings[-1].value == value:
+                return self._clear()
+        elif cells:
+            now = self._value(cells)
+            if value == (read.score_of(now) if isinstance(now, float) else now):
+                self._reset(name, [])
+                return 1
+        if not isinstance(value, bytes) or not read.amounts_in(cells):
+            return 0
+        if name[:1] == read.SORTED_SET:
+            self._add(name, cells, read.score_of(-read.score_in(value)))
+            return 1
+        number = number_of(value)
+        if number is not None:
+            self._add(name, cells, amount_of(-number))
+        return int(number is not None)
+
+    def _write_string(self, value: bytes, content_type: str = "", blind: bool = True) -> None:
+        """`blind`: the value is not made from the one that it replaces."""
+        kind = as_blind(VALUE) if blind else VALUE
+        self._siblings = [Sibling(self._actor, self._counter, self.event.time, value, content_type, kind)]
+        self.changed = True
+
+    def _string(self) -> Sibling | None:
+        """What this very event has written, if that is a string."""
+        return self._siblings[0] if self._siblings and self._siblings[0].dot == self.dot else None
+
+    def _refuse_growth(self) -> None:
+        """A write that only makes a collection smaller is always taken."""
+        added, added_bytes = self._growth
+        self._room = (self._room[0] - added, self._room[1] - added_bytes)
+        if not added_bytes or min(self._room[0], self._room[1]) >= 0:
+            return
+        cells = self._now()
+        size_bytes = sum(map(len, map(_name, cells))) + _CELL_BYTES * len(cells)
+        if cells and cells[-1].name[:1] not in (read.SET, read.SORTED_SET):
+            size_bytes += sum([len(cell.value) for cell in cells if isinstance(cell.value, bytes)])
+        count, (count_max, bytes_max) = len(cells), self._limits
+        if not self.event.cleared:
+            count, size_bytes = count + self._beside[0], size_bytes + self._beside[1]
+        self._room = (count_max - count, bytes_max - size_bytes)
+        if min(self._room) < 0:
+            raise CallerError(
+                f"a collection holds at most {count_max} members or {bytes_max} bytes, and this one would have "
+                f"{count} and {size_bytes}; use several keys"
+            )
+
+    def result(self) -> Record:
+        """The record after the event; the very `record` if nothing has changed."""
+        if not self.changed:
+            return self._record
+        return self.event.result(self._string(), self._now(), self._last_counter)

@@ -1,0 +1,106 @@
+"""Hands a change of a lifetime to a replica.
+
+A node does so if its region does not store the key: a turn (`node.leases.lease_table`) from there would cost a third
+round trip between regions. A change that may have arrived is not repeated: its first copy could undo a later change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, ClassVar
+
+from msgspec.structs import replace
+
+from quorate.base.errors import PeerError
+from quorate.dynamo.versions.record import EMPTY_CONTEXT
+from quorate.node.messages import ForwardLifetime, ForwardReply
+from quorate.node.store import Failure, GetResult, LifetimeRequest, LifetimeResult, PutResult
+
+if TYPE_CHECKING:
+    from quorate.dynamo.quorum.coordinator import Coordinator
+
+
+class LifetimeForward:
+    """Asks the replicas one by one, as long as they are unavailable."""
+
+    reply_kinds: ClassVar[tuple[type, ...]] = (ForwardReply,)
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        request: LifetimeRequest,
+        replicas: tuple[int, ...],
+        reply: Callable[[LifetimeResult | Failure], None],
+    ) -> None:
+        self._coordinator = coordinator
+        self._request = replace(request, timeout_ms=0)
+        self._replicas = replicas
+        self._candidates = list(filter(coordinator.peers.usable, coordinator.peers.in_order(replicas)))
+        self._reply = reply
+        self._id = self._target = 0
+        self._sent_ms = self._ends_ms = 0.0
+
+    def start(self, timeout_ms: int) -> None:
+        coordinator, peers = self._coordinator, self._coordinator.peers
+        self._ends_ms = coordinator.ports.clock.monotonic_ms() + timeout_ms
+        self._id = peers.requests.open(self, timeout_ms)
+        coordinator.load.in_flight += 1
+        self._ask_next(peers.failure("unavailable", "no replica of this key could be reached", list(self._replicas)))
+
+    def _ask_next(self, failure: Failure) -> None:
+        coordinator = self._coordinator
+        self._sent_ms = coordinator.ports.clock.monotonic_ms()
+        left_ms = int(self._ends_ms - self._sent_ms)
+        message = ForwardLifetime(self._id, left_ms, coordinator.view.version, self._request)
+        while self._candidates and left_ms > 0:
+            self._target = self._candidates.pop(0)
+            if coordinator.peers.send(self._target, message):
+                return
+        self._finish(coordinator.load.put_failed(failure))
+
+    def on_reply(self, member: int, message: ForwardReply) -> None:
+        if member != self._target:
+            return
+        result = message.result
+        if isinstance(result, PutResult):
+            raise PeerError("the answer to a LifetimeRequest was a PutResult")
+        self._coordinator.peers.detector.on_result(member)
+        if isinstance(result, GetResult):
+            self._finish(LifetimeResult(result.siblings, result.collection))
+        elif result.kind in ("unavailable", "stale"):
+            self._ask_next(replace(result, kind="unavailable"))
+        else:
+            self._finish(result)
+
+    def on_disconnected(self, member: int) -> None:
+        if member == self._target:
+            self._give_up()
+
+    def owed(self) -> Iterable[tuple[int, float]]:
+        return ((self._target, self._sent_ms),)
+
+    def on_silent(self, member: int) -> None:
+        pass
+
+    def on_time(self) -> None:
+        now_ms = self._coordinator.ports.clock.monotonic_ms()
+        self._coordinator.peers.detector.on_timeout(self._target, now_ms - self._sent_ms, now_ms)
+        self._give_up()
+
+    def _give_up(self) -> None:
+        why = f"the write was handed to {self._coordinator.peers.names([self._target])[0]}, which did not answer"
+        self._finish(self._coordinator.load.put_failed(Failure("unknown", why)))
+
+    def _finish(self, result: LifetimeResult | Failure) -> None:
+        self._coordinator.load.in_flight -= 1
+        self._coordinator.peers.requests.close(self._id)
+        self._reply(result)
+
+
+def serve_forwarded(
+    coordinator: Coordinator, request: LifetimeRequest, remaining_ms: int, reply: Callable[[Any], None]
+) -> None:
+    def done(result: LifetimeResult | Failure) -> None:
+        reply(result if isinstance(result, Failure) else GetResult(EMPTY_CONTEXT, result.siblings, result.collection))
+
+    coordinator.change_lifetime(replace(request, timeout_ms=remaining_ms), done)

@@ -1,0 +1,121 @@
+"""Which expired values a write must keep, because an extension of their lifetime may still arrive.
+
+That holds for a value that has just expired, and for one that the key held when contact with a replica was lost. A key
+that runs out of room drops the strings whose extension would have arrived with the hints. If that is not enough, the
+write is refused.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from itertools import pairwise
+from typing import Final
+
+from quorate.base.errors import CallerError
+from quorate.base.limits import EXPIRED_SKETCHES_MAX, EXPIRED_STRINGS_BYTES_MAX, EXPIRED_STRINGS_MAX, EXPIRED_SUMS_MAX
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record_types import TOMBSTONE, Cell, Cells, Record, Sibling
+from quorate.dynamo.versions.write_rules import NOTICED_WITHIN_MS, SUPERSEDED_KEPT_MS, Rules
+from quorate.node.crdt.elements import COUNTER, HYPERLOGLOG, cells_of_type, has_names
+
+BOUNDARIES_MAX: Final = 16
+"""Of recent generations. They are spread over `Rules.under_way_ms`, and generations go with their boundary."""
+ALL_BOUNDARIES_MAX: Final = 64
+"""With those of the generations that stay for lost contacts. Every read has to sort them."""
+
+_SKEW_MS: Final = 500
+"""A value whose time is this much later than a loss may be older, if its writer's clock is ahead."""
+_NO_ROOM: Final = (
+    "this key keeps too many expired values that another region or an unreachable replica may have prolonged; "
+    "try again later, give it a longer lifetime, or replace it with SET or DEL"
+)
+
+Periods = list[tuple[int, int]]
+"""In Unix milliseconds. A replica that was cut off may know what the key held during them."""
+
+
+def _periods(rules: Rules) -> Periods:
+    periods = [(loss.first_ms - rules.under_way_ms, loss.last_ms + _SKEW_MS) for loss in rules.losses()]
+    return [(0, rules.apart_since_ms), *periods]
+
+
+def _periods_before_handoff(rules: Rules) -> Periods:
+    losses = [loss for loss in rules.losses() if loss.awaits_hints]
+    return [(loss.first_ms - NOTICED_WITHIN_MS, loss.last_ms + _SKEW_MS) for loss in losses]
+
+
+def _overlaps(begin: int, end: int, periods: Periods) -> bool:
+    """`begin` and `end` are HLC times."""
+    return any(begin >> LOGICAL_BITS <= last_ms and first_ms < end >> LOGICAL_BITS for first_ms, last_ms in periods)
+
+
+def _has_expired(one: Sibling, now_ms: int) -> bool:
+    return one.kind != TOMBSTONE and 0 < one.expiry_ms <= now_ms
+
+
+def _may_live_elsewhere(record: Record, now_ms: int, rules: Rules, periods: Periods) -> list[Sibling]:
+    """The expired strings that another replica may have prolonged."""
+    times = [*sorted([one.time for one in record.siblings]), now_ms << LOGICAL_BITS]
+    found = []
+    for one in record.siblings:
+        if _has_expired(one, now_ms):
+            held_until = times[bisect_left(times, one.expiry_ms << LOGICAL_BITS, hi=len(times) - 1)]
+            # Writes of cells renew a bucket's `ttl` without changing the string.
+            ended_ms = held_until >> LOGICAL_BITS if has_names(record.cells) else one.expiry_ms
+            is_recent = rules.has_other_regions and now_ms < ended_ms + SUPERSEDED_KEPT_MS
+            if is_recent or _overlaps(one.time, held_until, periods):
+                found.append(one)
+    return found
+
+
+def spared_strings(record: Record, now_ms: int, rules: Rules) -> list[Sibling]:
+    """The expired strings that stay as siblings of an edit, or of a write with the context of a read."""
+    if rules.last_write_wins or not (rules.apart_since_ms or rules.has_other_regions) or has_names(record.cells):
+        return []
+    if not any(_has_expired(one, now_ms) for one in record.siblings):
+        return []
+    return _may_live_elsewhere(record, now_ms, rules, _periods(rules))
+
+
+def with_room(strings: list[Sibling], record: Record, new_bytes: int, now_ms: int, rules: Rules) -> list[Sibling]:
+    """Those of the record's `strings` that stay beside a new value of `new_bytes`. Raises `CallerError`."""
+    expired = [one for one in strings if _has_expired(one, now_ms)]
+    # Half of the room is for a coordinator that restarts, and can drop nothing at first.
+    if _share_of_room(expired, new_bytes) <= 0.5:
+        return strings
+    awaited = _may_live_elsewhere(record, now_ms, rules, _periods_before_handoff(rules))
+    needed = [one for one in expired if one in awaited]
+    if _share_of_room(needed, new_bytes) > 1:
+        raise CallerError(_NO_ROOM)
+    return [one for one in strings if one in needed or one not in expired]
+
+
+def _share_of_room(expired: list[Sibling], new_bytes: int) -> float:
+    size_bytes = new_bytes + sum([len(one.value) for one in expired])
+    return max(len(expired) / EXPIRED_STRINGS_MAX, size_bytes / EXPIRED_STRINGS_BYTES_MAX)
+
+
+def require_room_for_cells(expired: Cells) -> None:
+    """Members go into pages, so the limits of a collection apply to them. Raises `CallerError`."""
+    sums, sketches = cells_of_type(expired, COUNTER), cells_of_type(expired, HYPERLOGLOG)
+    if len(sums) > EXPIRED_SUMS_MAX or len(sketches) > EXPIRED_SKETCHES_MAX:
+        raise CallerError(_NO_ROOM)
+
+
+def first_gap(boundaries: list[int], rules: Rules) -> tuple[int, int]:
+    """The first stretch between these HLC times whose generations no cut-off replica can know; (0, 0): none."""
+    gap, periods = (0, 0), _periods(rules)
+    for begin, end in pairwise(boundaries):
+        if not _overlaps(begin, end, periods):
+            gap = (gap[0] or begin, end)
+        elif gap[0]:
+            break
+    return gap
+
+
+def thinned(boundaries: list[Cell]) -> list[Cell]:
+    """Without a boundary, two generations stay or go together. The shortest are joined first, and never recent ones."""
+    kept = list(boundaries)
+    while len(kept) > ALL_BOUNDARIES_MAX:
+        del kept[min(range(1, len(kept) - BOUNDARIES_MAX), key=lambda at: kept[at + 1].time - kept[at - 1].time)]
+    return kept

@@ -1,0 +1,148 @@
+"""Expired values that a reader has not seen, and that another region or the other side of a partition may have
+prolonged. A write with the reader's context must not replace them.
+
+For plain strings, the context names their actors (`Context.unread`), and the write lowers its clock below them, as for
+any unseen sibling. That does not work for cells, because their actors have also written the cells that live. So the
+context says when the generation that was read began (`Context.since`). The write keeps everything older, behind a
+boundary.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+
+from msgspec.structs import replace
+
+from quorate.dynamo.versions.dotted_version_vectors import context_of, with_shown
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record_types import (
+    TOMBSTONE,
+    Cell,
+    Cells,
+    Context,
+    Dot,
+    Lifetime,
+    Record,
+    Sibling,
+    VersionVector,
+)
+from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
+from quorate.dynamo.versions.write_rules import Rules
+from quorate.node.crdt.elements import EXPIRY, LATEST, cells_of, has_names, lifetime_cells, value_cells
+from quorate.node.crdt.merge import place_of
+from quorate.node.crdt.sums import totals_in
+from quorate.node.expiry.key_epochs import boundary_at, generation_of, is_boundary
+from quorate.node.expiry.late_extensions import (
+    BOUNDARIES_MAX,
+    first_gap,
+    require_room_for_cells,
+    spared_strings,
+    thinned,
+    with_room,
+)
+from quorate.node.pages.layout import hidden_before, is_paged
+from quorate.node.store import put_context
+
+
+def context_without_unread(context: Context, record: Record, now_ms: int, rules: Rules) -> Context:
+    """`context` is that of a read of `record` at `now_ms`."""
+    if not has_names(record.cells):
+        unread = spared_strings(record, now_ms, rules)
+        if not unread:
+            return context
+        read = without_strings(record, unread).siblings
+        context, end = _showing(context, read), max([one.time for one in unread]) + 1
+        is_last = all(one.counter == record.clock[one.actor] for one in unread)
+        if not is_last and all(one.time >= end or one.kind == TOMBSTONE for one in read):
+            return replace(context, time=max(context.time, end), since=end)  # Its actor has changed cells since.
+        return replace(context, unread=tuple([one.actor for one in unread]))
+    found = generation_of(record, now_ms)
+    since, unread = found.since, strings_before(record, found.since)
+    if not rules.apart_since_ms and now_ms >= (since >> LOGICAL_BITS) + rules.under_way_ms:
+        return context
+    if not (found.expired or unread or (is_paged(record) and hidden_before(record, now_ms))):
+        return context
+    hidden = set(found.expired)
+    marks = totals_in(tuple([cell for cell in record.cells if cell not in hidden]))
+    context = _showing(context, without_strings(record, unread).siblings)
+    return replace(context, time=max(context.time, since), marks=marks, since=since)
+
+
+def _showing(context: Context, read: list[Sibling]) -> Context:
+    """A value that was retried lists its own operation as ended, so the lists of unread values must not pass on."""
+    return replace(with_shown(context, read), ended=context_of(Record(context.clock, read)).ended)
+
+
+def strings_before(record: Record, since: int) -> list[Sibling]:
+    return [one for one in record.siblings if one.kind != TOMBSTONE and one.time < since]
+
+
+def context_with_room(seen: Context, record: Record, new_bytes: int, now_ms: int, rules: Rules) -> Context:
+    """`seen`, whose `Context.unread` leaves room for the put. Raises `CallerError`."""
+    unread = [
+        one for one in record.siblings if one.actor in seen.unread and one.counter <= seen.clock.get(one.actor, 0)
+    ]
+    staying = with_room(unread, record, new_bytes, now_ms, rules)
+    replaced = [one.actor for one in unread if one not in staying]
+    return replace(seen, unread=tuple([actor for actor in seen.unread if actor not in replaced]))
+
+
+def context_after_put(record: Record, seen: VersionVector, own: Sibling | None, name: int, since: int) -> Context:
+    """`put_context` for a writer whose context had `since`.
+
+    It covers the expired values together with their boundary. They would live again if a put removed only that.
+    """
+    if not since:
+        return put_context(record, seen, own, name)
+    unread = [one for one in strings_before(record, since) if one.counter <= seen.get(one.actor, 0)]
+    return replace(put_context(without_strings(record, unread), seen, own, name), since=since)
+
+
+def without_strings(record: Record, strings: list[Sibling]) -> Record:
+    return Record(record.clock, [one for one in record.siblings if one not in strings], record.cells)
+
+
+def clock_before(siblings: list[Sibling], clock: VersionVector) -> VersionVector:
+    """`clock` without the events of `siblings`."""
+    lowered = dict(clock)
+    for one in siblings:
+        lowered[one.actor] = min(lowered.get(one.actor, 0), end_of_block(one.counter) - BLOCK)
+    return {actor: counter for actor, counter in lowered.items() if counter}
+
+
+def _generations_kept(record: Record, expired: list[Cell], now_ms: int, rules: Rules) -> list[Cell]:
+    """The generations among `expired` that stay, with the boundaries between them. Raises `CallerError`.
+
+    Writes of cells drop generations only when they find the key expired, which they never do after a put.
+    """
+    times = sorted([cell.time for cell in expired])
+    after = {bisect_left(times, cell.time): cell for cell in lifetime_cells(record.cells) if is_boundary(cell)}
+    boundaries = [after[count] for count in sorted(after) if count]
+    if len(boundaries) <= 2 * BOUNDARIES_MAX:
+        return boundaries + expired
+    old_before = (now_ms - rules.under_way_ms) << LOGICAL_BITS
+    begin, end = first_gap([cell.time for cell in boundaries if cell.time < old_before], rules)
+    kept = [cell for cell in expired if not begin <= cell.time < end]
+    require_room_for_cells(tuple(kept))
+    return thinned([cell for cell in boundaries if not begin <= cell.time < end]) + kept
+
+
+def _claims_from(cell: Cell, since: int) -> bool:
+    return isinstance(cell.value, Lifetime) and cell.value.since >= since
+
+
+def with_unread(
+    new: Record, old: Record, since: int, strings: list[Sibling], dot: Dot, now_ms: int, rules: Rules
+) -> Record:
+    """The record `new` of the put `dot`, with the `strings` of `old` and its cells from before `since`."""
+    expired = [cell for cell in value_cells(old.cells) if cell.time < since]
+    standing = set(new.cells)
+    cells: Cells = tuple([cell for cell in _generations_kept(old, expired, now_ms, rules) if cell not in standing])
+    if expired or strings:
+        # A writer that has not heard of the lifetime must not bring those values back.
+        cells += tuple([cell for cell in cells_of(old.cells, EXPIRY) if cell.time < since and cell not in standing])
+        # Beside any cells, even expired ones, the replaced generation's lifetime would apply to the new value.
+        others = new.cells if has_names(new.cells) else [cell for cell in new.cells if not _claims_from(cell, since)]
+        cells = tuple(sorted((Cell(LATEST, *dot, since, boundary_at(since)), *cells, *others), key=place_of))
+    siblings = sorted(new.siblings + [one for one in strings if one not in new.siblings], key=lambda one: one.dot)
+    return Record(new.clock, siblings, cells or new.cells)

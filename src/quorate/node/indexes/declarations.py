@@ -1,0 +1,114 @@
+"""Which indexes a bucket has. The declarations are part of the ring, and each replica derives the entries itself.
+
+Like its properties, a bucket's indexes belong to its name. They cover every bucket generation, so a load or a rollback
+needs no backfill.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Final, Literal
+
+import msgspec
+from msgspec import Meta
+from msgspec.structs import replace
+from xxhash import xxh3_64_intdigest
+
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import check_bucket_name
+from quorate.base.ranges import Bucket, Hash
+
+INDEXES_MAX: Final = 32
+"""Of one bucket."""
+INDEXED_BUCKETS_MAX: Final = 10_000
+NAME_CHARACTERS_MAX: Final = 255
+ATTRIBUTES_MAX: Final = 8
+FIELD_DEPTH_MAX: Final = 8
+_NAME: Final = re.compile(rf"[A-Za-z0-9_.-]{{1,{NAME_CHARACTERS_MAX}}}")
+
+IndexType = Literal["text", "number"]
+_Name = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
+
+
+class Index(msgspec.Struct, frozen=True, array_like=True):
+    name: _Name
+    field: _Name = ""
+    """A hash's field, or a field of a JSON object. In JSON, dots lead into nested objects."""
+    type: IndexType = "text"
+    attributes: Annotated[tuple[tuple[_Name, _Name], ...], Meta(max_length=ATTRIBUTES_MAX)] = ()
+    """Instead of a field: the names and types of attributes of DynamoDB's items (`node.indexes.item_keys`)."""
+    id: Hash = 0
+    """Differs each time that the index is created."""
+    is_feed: bool = False
+    """It lists the keys by their last change instead (`node.indexes.feed_protocol`). Users do not see it as an
+    index."""
+
+    def check(self) -> None:
+        """Raise `CallerError` unless it can be declared."""
+        if self == FEED:
+            return
+        if not _NAME.fullmatch(self.name):
+            raise CallerError(f"an index's name has 1 to {NAME_CHARACTERS_MAX} letters, digits, '_', '.' and '-'")
+        if not self.attributes and not 1 <= len(self.field) <= NAME_CHARACTERS_MAX:
+            raise CallerError(f"an indexed field's name has 1 to {NAME_CHARACTERS_MAX} characters")
+        if self.field.count(".") >= FIELD_DEPTH_MAX:
+            raise CallerError(f"an indexed field is at most {FIELD_DEPTH_MAX} levels deep")
+
+    def is_like(self, other: Index) -> bool:
+        return replace(self, id=other.id) == other
+
+
+FEED: Final = Index("change feed", is_feed=True)
+"""No other index can have this name."""
+
+IndexTable = Annotated[
+    dict[Bucket, Annotated[tuple[Index, ...], Meta(max_length=INDEXES_MAX)]], Meta(max_length=INDEXED_BUCKETS_MAX)
+]
+NO_INDEXES: Final[IndexTable] = {}
+
+
+class IndexChange(msgspec.Struct, frozen=True):
+    """Repeating it changes nothing."""
+
+    bucket: bytes
+    create: Sequence[Index] = ()
+    drop: Sequence[str] = ()
+    """Dropping comes first, so one change can replace an index."""
+
+
+def feed_change(bucket: bytes, on: bool) -> IndexChange:
+    return IndexChange(bucket, create=[FEED]) if on else IndexChange(bucket, drop=[FEED.name])
+
+
+def feed_in(indexes: Sequence[Index]) -> Index | None:
+    return next((index for index in indexes if index.is_feed), None)
+
+
+def changed(table: Mapping[bytes, tuple[Index, ...]], change: IndexChange, version: int) -> IndexTable:
+    """The table of the ring with this `version`. Raises `CallerError`."""
+    bucket = change.bucket
+    check_bucket_name(bucket)
+    kept = {index.name: index for index in table.get(bucket, ()) if index.name not in change.drop}
+    for index in change.create:
+        index.check()
+        # A forked ring can use a version twice, so the definition is part of the id.
+        number = xxh3_64_intdigest(msgspec.msgpack.encode((version, bucket, index)))
+        if not kept.setdefault(index.name, replace(index, id=number)).is_like(index):
+            raise CallerError(f"index '{index.name}' exists with another field or type. Drop it first")
+    if len(kept) > INDEXES_MAX:
+        raise CallerError(f"a bucket has at most {INDEXES_MAX} indexes, including its change feed")
+    found = {name: indexes for name, indexes in {**table, bucket: tuple(kept.values())}.items() if indexes}
+    if len(found) > INDEXED_BUCKETS_MAX:
+        raise CallerError(f"at most {INDEXED_BUCKETS_MAX} buckets can have indexes")
+    return found
+
+
+def named(indexes: Sequence[Index], name: str) -> Index:
+    """Raises `CallerError` if there is none."""
+    indexes = [index for index in indexes if not index.is_feed]
+    for index in indexes:
+        if index.name == name:
+            return index
+    known = ", ".join([index.name for index in indexes]) or "none"
+    raise CallerError(f"the bucket has no index '{name[:NAME_CHARACTERS_MAX]}'; it has: {known}")

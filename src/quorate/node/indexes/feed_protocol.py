@@ -1,0 +1,115 @@
+"""Change feeds: what a reader asks of the members, and the cursor that records how far it has read each.
+
+Each member lists a bucket's keys in the order in which they last changed in its own store. A reader follows all these
+lists, and reads each listed key. An acknowledged write is in the lists of several replicas, and every transfer lists it
+again. So a reader misses no key while members fail, join and leave, but it may get a key more than once.
+
+Rejected: one replicated log for each bucket. Writers would need a majority, also in always-writable buckets.
+"""
+
+from __future__ import annotations
+
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Sequence
+from typing import Annotated, Final, NamedTuple
+
+import msgspec
+from xxhash import xxh3_64_digest
+
+from quorate.base.errors import CallerError
+from quorate.base.limits import MEMBERS_MAX
+from quorate.base.ranges import Count, Hash, Key, Number
+
+NOW: Final = "now"
+"""As a cursor: only changes from this moment on."""
+POLL_MS: Final = 100
+"""How long a reader that has caught up waits before it asks again."""
+NO_FEED: Final = "the bucket has no change feed. Turn it on with `quorate feed on`"
+START_AGAIN: Final = "Discard what you have built from the feed, and start again without a cursor"
+REMEMBERED_KEYS_MAX: Final = 20_000
+_CHECK_BYTES: Final = 8
+
+
+class Position(msgspec.Struct, frozen=True, array_like=True):
+    """In the list of one member."""
+
+    run: Hash = 0
+    """Changes with each start of the member. After losing the end of its list, a member uses numbers again."""
+    number: Count = 0
+    """Of the last entry that was read."""
+
+
+class FeedEntry(msgspec.Struct, frozen=True, array_like=True):
+    number: Count
+    time_ms: Count
+    """When the member listed it."""
+    key: Key
+    expired: bool
+
+
+class Cursor(msgspec.Struct, frozen=True, array_like=True):
+    feed: Hash
+    bucket_generation: Count
+    complete_ms: Count
+    """The reader has had all changes up to this Unix time, or began then."""
+    positions: Annotated[dict[Number, Position], msgspec.Meta(max_length=2 * MEMBERS_MAX)]
+    """By member. The list of a member that is missing here is read from its beginning."""
+
+
+class FeedRequest(msgspec.Struct, frozen=True):
+    bucket: bytes
+    cursor: Cursor
+    limit: int
+    """For each member. 0: only where its list ends."""
+    timeout_ms: int = 0
+
+
+class FeedList(NamedTuple):
+    """What one member has listed."""
+
+    entries: Sequence[FeedEntry]
+    end: Position
+    """After these entries."""
+    more: bool
+
+
+def encode_cursor(cursor: Cursor) -> str:
+    raw = msgspec.msgpack.encode(cursor)
+    return urlsafe_b64encode(raw + xxh3_64_digest(raw)).decode().rstrip("=")
+
+
+def decode_cursor(text: str) -> Cursor:
+    """Raises `CallerError`. A cursor with a wrong number would skip changes, so it has a checksum."""
+    try:
+        raw = urlsafe_b64decode(text + "=" * (-len(text) % 4))
+        if xxh3_64_digest(raw[:-_CHECK_BYTES]) == raw[-_CHECK_BYTES:]:
+            return msgspec.msgpack.decode(raw[:-_CHECK_BYTES], type=Cursor)
+    except (ValueError, msgspec.DecodeError):
+        pass
+    raise CallerError("the cursor is malformed; pass one that the feed has returned, unchanged")
+
+
+def advanced(cursor: Cursor, lists: dict[int, FeedList], read: set[bytes], now_ms: int) -> tuple[Cursor, bool]:
+    """The cursor after the keys in `read` were delivered, and whether more entries are waiting."""
+    positions, complete_ms, more = dict(cursor.positions), now_ms, False
+    for member, listed in lists.items():
+        unread = next((entry for entry in listed.entries if entry.key not in read), None)
+        positions[member] = listed.end if unread is None else Position(listed.end.run, unread.number - 1)
+        if unread is not None or listed.more:
+            complete_ms, more = min(complete_ms, (unread or listed.entries[-1]).time_ms), True
+    return Cursor(cursor.feed, cursor.bucket_generation, max(cursor.complete_ms, complete_ms), positions), more
+
+
+class Repeats:
+    """Lets a reader skip a state that it has just had from another replica's list. It keeps only hashes."""
+
+    def __init__(self) -> None:
+        self._states: dict[bytes, bytes] = {}
+
+    def is_new(self, key: bytes, state: object) -> bool:
+        name, content = xxh3_64_digest(key), xxh3_64_digest(repr(state).encode())
+        before = self._states.pop(name, None)
+        self._states[name] = content
+        if len(self._states) > REMEMBERED_KEYS_MAX:
+            del self._states[next(iter(self._states))]
+        return before != content

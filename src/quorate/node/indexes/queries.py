@@ -1,0 +1,86 @@
+"""What a query asks of the replicas, and how their lists of entries become one."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated, Final, Literal
+
+import msgspec
+from msgspec import Meta
+
+from quorate.base.limits import KEY_BYTES_MAX, KIB
+from quorate.base.ranges import Key
+from quorate.node.indexes.declarations import IndexType
+
+TERM_BYTES_MAX: Final = 32 * KIB
+"""DynamoDB's longest terms have about 25 KB."""
+
+Term = Annotated[bytes, Meta(min_length=1, max_length=TERM_BYTES_MAX)]
+Entry = tuple[Term, Key]
+Place = Annotated[bytes, Meta(max_length=TERM_BYTES_MAX + KEY_BYTES_MAX + 1)]
+"""A position in an index: a term followed by a key, or any byte string between two such."""
+
+
+class Span(msgspec.Struct, frozen=True, array_like=True):
+    """The places with begin ≤ place < end. An empty `end` is no bound."""
+
+    begin: Place = b""
+    end: Place = b""
+    reverse: bool = False
+
+    def after(self, place: bytes) -> Span:
+        """What is left after a place."""
+        return Span(self.begin, place, True) if self.reverse else Span(place + b"\0", self.end)
+
+
+class EntriesRequest(msgspec.Struct, frozen=True):
+    bucket: bytes
+    index: int
+    """Its id."""
+    span: Span
+    limit: int
+    slot: int | None = None
+    """If it is set, all wanted keys have this slot, and every replica of it must answer."""
+    timeout_ms: int = 0
+
+
+class EntriesPage(msgspec.Struct, frozen=True):
+    entries: list[Entry]
+    """In order. Any of them may be outdated."""
+    rest: Span | None
+    """None: this was the last page."""
+
+
+def merged(lists: Sequence[tuple[Sequence[Entry], bytes]], span: Span, limit: int) -> EntriesPage:
+    """Merge the replicas' lists, as far as all have looked. Each comes with the last place that its replica has looked
+    at, which is empty if the list is complete."""
+    ends = [end for _, end in lists if end]
+    end = (max if span.reverse else min)(ends, default=b"")
+    by_place = {term + key: (term, key) for entries, _ in lists for term, key in entries}
+    places = [place for place in by_place if not end or (place >= end if span.reverse else place <= end)]
+    places.sort(reverse=span.reverse)
+    if len(places) > limit:
+        places, end = places[:limit], places[limit - 1]
+    return EntriesPage([by_place[place] for place in places], span.after(end) if end else None)
+
+
+class IndexDocument(msgspec.Struct, frozen=True):
+    """An index, and how far the nodes have built it."""
+
+    name: str
+    field: str
+    type: IndexType | Literal["dynamodb"]
+    state: Literal["building", "ready"]
+    """`ready`: every node that answered has indexed all its records."""
+    progress: float
+    """From 0 to 1."""
+
+
+class IndexesDocument(msgspec.Struct, frozen=True):
+    """The indexes of a bucket."""
+
+    indexes: list[IndexDocument]
+    missing: list[str]
+    """The nodes that did not answer."""
+    feed: Literal["off", "building", "ready"] = "off"
+    """The state of the bucket's change feed."""

@@ -1,0 +1,141 @@
+"""Terms: the byte strings under which an index lists a key. This is a stored format.
+
+Terms sort as their values do, and none is a prefix of another. So a term followed by a key, a *place*, sorts by term.
+
+A replica lists a key under every term that a reader could come to see (`possible_terms`), whatever the time and
+whatever becomes of a transaction. A query keeps a hit only if a read of the key shows the term (`shown_terms`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from decimal import Decimal
+from typing import Final
+
+import msgspec
+
+from quorate.base.numbers import number_of
+from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
+from quorate.dynamo.versions.record_types import Pending
+from quorate.node.crdt.elements import HASH, cells_of, cells_of_type, value_of
+from quorate.node.indexes import item_keys
+from quorate.node.indexes.declarations import Index
+from quorate.node.indexes.item_keys import PART_END, escaped
+from quorate.node.pages import layout
+from quorate.node.pages.members import Members, PagedMembers
+from quorate.node.pages.page_set import PageSet
+from quorate.node.store import got
+from quorate.node.transactions.intents import if_committed
+
+TEXT_BYTES_MAX: Final = 1_024
+"""Longer texts are ordered by their beginning. Queries take only shorter ones, so the cut changes no result."""
+_EXPONENT_BIAS: Final = 1 << 62
+_COMPLEMENT: Final = bytes(range(255, -1, -1))
+_NO_JSON: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_string: Final = msgspec.json.Decoder(str).decode
+_attribute: Final = msgspec.json.Decoder(dict[str, str]).decode
+
+
+def term_of(index: Index, text: bytes) -> bytes | None:
+    """The term of a field's value. None: the index is on numbers, and this is none."""
+    if index.type == "text":
+        return escaped(text[:TEXT_BYTES_MAX]) + PART_END
+    number = number_of(text)
+    return None if number is None else escaped(_ordered(Decimal(number))) + PART_END
+
+
+def _ordered(number: Decimal) -> bytes:
+    if not number:
+        return b"\x02"
+    digits = "".join(map(str, number.as_tuple().digits)).rstrip("0").encode()
+    size = (number.adjusted() + _EXPONENT_BIAS).to_bytes(8, "big") + digits
+    return b"\x01" + size.translate(_COMPLEMENT) + b"\xff" if number.is_signed() else b"\x03" + size
+
+
+def shown_terms(index: Index, siblings: Sequence[Sibling], members: Members) -> set[bytes]:
+    """The terms of what a read has found. Raises `PagesMissing`."""
+    return _of_documents(index, _documents(siblings)) | _of_hash(index, members)
+
+
+def possible_terms(
+    indexes: Sequence[Index], key: bytes, stored: Record, pending: Pending | None, pages: PageSet
+) -> list[set[bytes]]:
+    """For each index, the terms of a stored record. Raises `PagesMissing`."""
+    records = [stored]
+    if pending is not None and pending.intent is not None and pending.intent.write:
+        fields = {HASH + index.field.encode() for index in indexes}
+        records.append(if_committed(key, stored, pending.intent, pages, fields))
+    documents = _documents([one for record in records for one in record.siblings if one.kind != TOMBSTONE])
+    found = [_of_documents(index, documents) for index in indexes]
+    for record in records:
+        if record.cells and cells_of_type(record.cells, HASH):
+            members = _members(record, pages)
+            for index, terms in zip(indexes, found, strict=True):
+                terms.update(_of_hash(index, members), _of_assignments(index, record, pages))
+    return found
+
+
+def _documents(siblings: Iterable[Sibling]) -> list[dict[str, msgspec.Raw]]:
+    """The values that are JSON objects. The content type is ignored, because Redis clients send none."""
+    found = []
+    for sibling in siblings:
+        try:
+            found.append(_object(sibling.value))
+        except _NO_JSON:
+            continue
+    return found
+
+
+def _of_documents(index: Index, documents: Iterable[dict[str, msgspec.Raw]]) -> set[bytes]:
+    found = set()
+    for document in documents:
+        try:
+            term = _of_item(index, document) if index.attributes else _of_document(index, document)
+        except (KeyError, ValueError, ArithmeticError, *_NO_JSON):
+            continue  # The field is absent or has another type.
+        if term is not None:
+            found.add(term)
+    return found
+
+
+def _of_document(index: Index, document: dict[str, msgspec.Raw]) -> bytes | None:
+    *outer, name = index.field.split(".")
+    for part in outer:
+        document = _object(document[part])
+    text = bytes(document[name])
+    if text[:1] in b"[{n":
+        return None
+    return term_of(index, _string(text).encode() if text[:1] == b'"' else text)
+
+
+def _of_item(index: Index, document: dict[str, msgspec.Raw]) -> bytes | None:
+    item = {name: _attribute(document[name]) for name, _ in index.attributes}
+    return item_keys.term_of(item, index.attributes)
+
+
+def _members(record: Record, pages: PageSet) -> Members:
+    """What readers see until the record expires."""
+    collection = got(record, 0, 0).collection
+    if collection is None:
+        return Members()
+    return PagedMembers(pages, collection) if collection.is_paged else Members(collection.cells)
+
+
+def _of_hash(index: Index, members: Members) -> set[bytes]:
+    cells = () if index.attributes else members.named(HASH + index.field.encode())
+    return _of_texts(index, [value_of(cells)] if cells else [])
+
+
+def _of_assignments(index: Index, record: Record, pages: PageSet) -> set[bytes]:
+    """Concurrent values of a field that have lost here. One of them may win after a merge with another replica."""
+    if index.attributes:
+        return set()
+    name, cells = HASH + index.field.encode(), cells_of_type(record.cells, HASH)
+    named = layout.named(pages, cells[0], [name]).get(name, ()) if layout.are_paged(cells) else cells_of(cells, name)
+    return _of_texts(index, [cell.value for cell in named])
+
+
+def _of_texts(index: Index, values: Iterable[object]) -> set[bytes]:
+    terms = [term_of(index, value) for value in values if isinstance(value, bytes)]
+    return {term for term in terms if term is not None}

@@ -1,0 +1,141 @@
+"""The receipts that this replica keeps (`node.leases.takes`). They are stored, so a restart loses none."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence, Set
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.limits import RECEIPT_SPANS_MAX
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Space, Witness
+from quorate.node.leases.takes import RECEIPTS_KEPT_MS, Receipt
+from quorate.storage.commit_queue import CommitQueue, no_waiter
+from quorate.storage.documents import load_whole, opened, sealed
+
+_PREFIX: Final = b"receipts "
+"""A running number follows."""
+_END: Final = b"receipts!"
+_COMPLETE_KEY: Final = b"receipts_complete"
+"""The Unix time since which no receipt is missing."""
+_SWEEP_MS: Final = 1_000
+_SWEPT_MAX: Final = 10_000
+
+_decode: Final = msgspec.msgpack.Decoder(tuple[bytes, list[Receipt]]).decode
+
+
+class _Row(NamedTuple):
+    number: int
+    key: bytes
+    receipts: Sequence[Receipt]
+    since_ms: float
+    size: int
+
+
+class ReceiptStore:
+    """Empty unless a node has failed, or the members have changed, in the last minutes."""
+
+    def __init__(self, ports: Ports, commits: CommitQueue) -> None:
+        self._ports = ports
+        self._commits = commits
+        self._rows: deque[_Row] = deque()
+        self._by_key: dict[bytes, deque[_Row]] = {}
+        self._size = self._last = 0
+        self._sweeps = self._is_marked = False
+        self.complete_since_ms = ports.clock.monotonic_ms()
+        """Earlier receipts may be missing."""
+
+    def load(self, is_new_member: bool) -> None:
+        """At the start of a node. A new member cannot have lost any. Raises `StorageError`."""
+        engine, clock = self._ports.engine, self._ports.clock
+        complete = found = load_whole(engine, _COMPLETE_KEY)
+        if is_new_member and engine.report.fresh:
+            complete = b"0"
+        elif engine.report.may_have_lost_writes or engine.report.witness != Witness.AGREES:
+            complete = None  # Without a witness, this may be an old copy of the store.
+        for row, stored in list(engine.scan(Space.META, _PREFIX, _END)):
+            self._last = int.from_bytes(row[len(_PREFIX) :], "big")
+            document = opened(stored)
+            complete = None if document is None else complete
+            self._remember(*((b"", []) if document is None else _decode(document)))
+        if complete is not None:
+            self.complete_since_ms = clock.monotonic_ms() - max(0, clock.wall_ms() - int(complete))
+        if found is not None:
+            self._is_marked = complete == found
+            self.mark()
+
+    def mark(self) -> None:
+        """Store since when no receipt is missing. Raises `StorageError`."""
+        if not self._is_marked:
+            self._ports.engine.write([(Space.META, _COMPLETE_KEY, self._complete_document())])
+            self._is_marked = True
+
+    def distrust(self) -> None:
+        """The store was set back. Raises `StorageError`."""
+        self.complete_since_ms = self._ports.clock.monotonic_ms()
+        if self._is_marked:
+            self._is_marked = False
+            self.mark()
+
+    def add(self, key: bytes, receipts: Sequence[Receipt]) -> None:
+        """Written with the batch of this turn. `CommitQueue.wait` must follow."""
+        self._last += 1
+        self._commits.put_meta(_row_key(self._last), sealed(msgspec.msgpack.encode((key, receipts))))
+        self._remember(key, receipts)
+        if self._size > RECEIPT_SPANS_MAX:
+            while self._size > RECEIPT_SPANS_MAX:
+                self.complete_since_ms = max(self.complete_since_ms, self._drop_oldest().since_ms)
+            self._commits.put_meta(_COMPLETE_KEY, self._complete_document())
+
+    def about(self, key: bytes, names: Set[bytes], since_ms: float) -> list[Receipt]:
+        """Those that concern one of `names`, and those that may replace an earlier one."""
+        found = []
+        for row in reversed(self._by_key.get(key, ())):
+            if row.since_ms < since_ms:
+                break
+            for receipt in row.receipts:
+                spans = tuple([one for one in receipt.spans if one.name in names])
+                if spans or receipt.attempt or receipt.is_vague:
+                    found.append(replace(receipt, spans=spans))
+        return found
+
+    def _remember(self, key: bytes, receipts: Sequence[Receipt]) -> None:
+        size = 1 + sum([len(one.spans) for one in receipts])
+        row = _Row(self._last, key, receipts, self._ports.clock.monotonic_ms(), size)
+        self._rows.append(row)
+        self._by_key.setdefault(key, deque()).append(row)
+        self._size += size
+        if not self._sweeps:
+            self._sweeps = True
+            self._ports.scheduler.call_later(RECEIPTS_KEPT_MS, self._sweep)
+
+    def _sweep(self) -> None:
+        before_ms = self._ports.clock.monotonic_ms() - RECEIPTS_KEPT_MS
+        for _ in range(_SWEPT_MAX):
+            if not self._rows or self._rows[0].since_ms > before_ms:
+                break
+            self._drop_oldest()
+        self._commits.wait(False, no_waiter, None)
+        self._sweeps = bool(self._rows)
+        if self._sweeps:
+            self._ports.scheduler.call_later(_SWEEP_MS, self._sweep)
+
+    def _drop_oldest(self) -> _Row:
+        row = self._rows.popleft()
+        self._by_key[row.key].popleft()
+        if not self._by_key[row.key]:
+            del self._by_key[row.key]
+        self._size -= row.size
+        self._commits.put_meta(_row_key(row.number), None)
+        return row
+
+    def _complete_document(self) -> bytes:
+        clock = self._ports.clock
+        return sealed(b"%d" % (clock.wall_ms() - (clock.monotonic_ms() - self.complete_since_ms)))
+
+
+def _row_key(number: int) -> bytes:
+    return _PREFIX + number.to_bytes(8, "big")

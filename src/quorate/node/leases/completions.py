@@ -1,0 +1,107 @@
+"""Leaves receipts on the replicas of a key, and reads them (`node.leases.takes`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from quorate.dynamo.gossip.gather import Answers
+from quorate.dynamo.ring.buckets import majority
+from quorate.net.waits import Wait, answers_until
+from quorate.node.leases.leases import are_majorities
+from quorate.node.leases.takes import Receipt
+from quorate.node.messages import Message, ReceiptsAsk, ReceiptsReply, ReceiptsWrite, Status
+
+if TYPE_CHECKING:
+    from quorate.dynamo.quorum.coordinator import Coordinator
+
+Sides = Sequence[tuple[int, ...]]
+
+_ASK_MS: Final = 500
+_OK: Final = int(Status.OK)
+_NOT_READY: Final = int(Status.NOT_READY)
+_FENCED: Final = int(Status.FENCED)
+
+
+class Forgotten(Exception):
+    """Too many replicas may have lost receipts."""
+
+
+class Receipts:
+    """Of one node."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        dispatch = coordinator.peers.dispatch
+        dispatch.register({ReceiptsWrite: self._on_request, ReceiptsAsk: self._on_request})
+        dispatch.register({ReceiptsReply: dispatch.on_reply})
+
+    async def leave(self, key: bytes, receipts: list[Receipt], sides: Sides, timeout_ms: int) -> bool:
+        """True when a majority of each side has stored them."""
+
+        def are_stored(answers: Answers) -> bool:
+            return are_majorities(sides, [member for member, one in answers.items() if one.status == _OK])
+
+        write = partial(ReceiptsWrite, key=key, receipts=receipts)
+        return are_stored(await self._ask(sides, write, timeout_ms, are_stored))
+
+    async def read(
+        self, key: bytes, names: list[bytes], since_ms: float, sides: Sides, others: tuple[int, ...]
+    ) -> list[Receipt] | None:
+        """All that a majority of a side may have got since then. None: too few have answered. Raises `Forgotten`.
+
+        `others`: any of these members may have formed a further side.
+        """
+        coordinator = self._coordinator
+        groups = [(side, majority(len(side))) for side in sides]
+        groups.append((others, min([needed for _, needed in groups])))
+
+        def may_hide_a_receipt(is_silent: Callable[[int], bool]) -> bool:
+            return any(sum(map(is_silent, group)) >= needed for group, needed in groups)
+
+        def is_complete(answers: Answers) -> bool:
+            return not may_hide_a_receipt(lambda member: member not in answers or answers[member].status != _OK)
+
+        # A replica counts the age from when it gets the question, which is at most this much later.
+        asked = [*sides, others]
+        way_ms = _ASK_MS + coordinator.peers.patience_ms([member for side in asked for member in side])
+        age_ms = int(coordinator.ports.clock.monotonic_ms() - since_ms + way_ms)
+        question = partial(ReceiptsAsk, key=key, names=names, age_ms=age_ms)
+        answers = await self._ask(asked, question, _ASK_MS, is_complete)
+        if is_complete(answers):
+            return [receipt for one in answers.values() for receipt in one.receipts]
+        lost = [member for member, one in answers.items() if one.status == _NOT_READY]
+        if may_hide_a_receipt(lambda member: member in lost or member not in coordinator.view.names):
+            raise Forgotten
+        return None
+
+    def _ask(
+        self, sides: Sides, question: Callable[[int], Message], timeout_ms: int, suffice: Callable[[Answers], bool]
+    ) -> Wait[Answers]:
+        """Ask all members of `sides`, which may include this node, until their answers suffice."""
+        ports, peers = self._coordinator.ports, self._coordinator.peers
+        members = list(dict.fromkeys([one for side in sides for one in side]))
+        return answers_until(ports, peers, members, question, timeout_ms, suffice, ask_self=self._answer)
+
+    def _on_request(self, member: int, message: Message, age_ms: float) -> None:
+        self._answer(message, partial(self._coordinator.peers.send, member))
+
+    def _answer(self, message: Message, reply: Callable[[ReceiptsReply], object]) -> None:
+        coordinator, storage = self._coordinator, self._coordinator.storage
+        assert isinstance(message, (ReceiptsWrite, ReceiptsAsk))
+        number = message.id
+
+        def on_stored(argument: None, durable: bool) -> None:
+            reply(ReceiptsReply(number, _OK if durable else _FENCED))
+
+        if coordinator.fence.reason or not coordinator.view.serves:
+            reply(ReceiptsReply(number, _FENCED))
+        elif isinstance(message, ReceiptsWrite):
+            storage.receipts.add(message.key, message.receipts)
+            storage.commits.wait(False, on_stored, None)
+        else:
+            since_ms = coordinator.ports.clock.monotonic_ms() - message.age_ms
+            knows = storage.receipts.complete_since_ms < since_ms
+            found = storage.receipts.about(message.key, set(message.names), since_ms)
+            reply(ReceiptsReply(number, _OK if knows else _NOT_READY, found))

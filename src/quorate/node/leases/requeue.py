@@ -1,0 +1,100 @@
+"""Puts back the elements of a pop at a node that may not store their key.
+
+Such a node lies outside the bucket's regions, has no replica of a `strict` bucket, or has a failed disk. It must not
+forward the write: if that got no answer, a repeat could follow another client's pop, and deliver an element twice.
+
+So it makes the versions itself, under a new actor, and sends them as another region would (`far_copies`). A replica
+that gets the same record again merges it to no effect, also after a pop. The record stays in memory. Like any
+write from the other side of a partition, it has the time and the lifetime of the moment when the key was last read.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from quorate.base import limits
+from quorate.base.errors import Overloaded
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, encode_record
+from quorate.dynamo.versions.write_rules import Rules
+from quorate.net.waits import pause
+from quorate.node.crdt.elements import EXPIRY
+from quorate.node.crdt.writes import CellWrite
+from quorate.node.store import Failure, PutRequest, PutResult
+
+if TYPE_CHECKING:
+    from quorate.dynamo.quorum.coordinator import Coordinator
+
+_PART_MEMBERS: Final = 1_000
+"""A larger record would hold up the event loop."""
+_ATTEMPT_MS: Final = 2_000
+_RETRY_MS: Final = 200
+_NOT_STORED: Final = Failure("unknown", "no majority of the key's replicas has confirmed the write")
+
+
+class PutBacks:
+    """Of one node."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        self._in_flight = 0
+
+    async def put(self, key: bytes, request: PutRequest) -> PutResult | Failure:
+        """Its changes assign members, and last perhaps the lifetime. The result has no outcomes."""
+        changes, clock = request.changes, self._coordinator.ports.clock
+        began_ms, ttl_ms = clock.monotonic_ms(), self._coordinator.view.bucket_of(key).ttl_ms
+        if ttl_ms and not request.expiry_ms:  # Later parts must not restart it.
+            request = replace(request, expiry_ms=clock.wall_ms() + ttl_ms)
+        members, lifetime = (changes[:-1], changes[-1:]) if changes[-1].name == EXPIRY else (changes, ())
+        kept = self._coordinator.storage.hints.in_memory
+        kept[key] += 1  # A repeat would bring the members back if the tombstone of a later pop were collected.
+        self._in_flight += 1
+        try:
+            for at in range(0, len(members), _PART_MEMBERS):
+                part = replace(request, changes=members[at : at + _PART_MEMBERS] + lifetime)
+                if not await self._put_part(key, part, began_ms):
+                    return _NOT_STORED
+        finally:
+            self._in_flight -= 1
+            kept[key] -= 1
+            if not kept[key]:
+                del kept[key]
+        return PutResult(EMPTY_CONTEXT, 0)
+
+    async def _put_part(self, key: bytes, request: PutRequest, began_ms: float) -> bool:
+        view, body = self._coordinator.view, b""
+        while view.serves and not (view.bucket_of(key).serialised or view.is_retired(key)):
+            body = body or self._record(request)
+            placement = view.placement_of(key)
+            if body and await self._send(key, body, placement.others):
+                for homes in placement.far:  # Anti-entropy makes up for a failure.
+                    await self._send(key, body, homes)
+                return True
+            if not self._may_go_on(began_ms):
+                break
+            await pause(self._coordinator.ports, _RETRY_MS)
+        return False
+
+    def _may_go_on(self, began_ms: float) -> bool:
+        most_ms = limits.PUT_BACK_MS_MAX if self._in_flight > limits.ABANDONED_POPS_MAX else limits.ABANDONED_POP_MS_MAX
+        return self._coordinator.ports.clock.monotonic_ms() - began_ms < most_ms
+
+    def _record(self, request: PutRequest) -> bytes:
+        """Empty: there is no new actor yet."""
+        coordinator = self._coordinator
+        try:
+            actor = coordinator.storage.epochs.mint()
+        except Overloaded:
+            return b""
+        time = (request.context or EMPTY_CONTEXT).time + 1
+        write = CellWrite(None, actor, time, coordinator.ports.clock.wall_ms(), Rules())
+        write.apply(request.changes)
+        if not write.event.own:
+            write.event.expiry_ms, write.event.restarts_ttl = request.expiry_ms, False
+        return encode_record(write.result())
+
+    async def _send(self, key: bytes, body: bytes, homes: tuple[int, ...]) -> bool:
+        coordinator = self._coordinator
+        timeout_ms = _ATTEMPT_MS + int(2 * coordinator.peers.patience_ms(homes))
+        return await coordinator.far_copies.store_on_majority(key, body, homes, timeout_ms)

@@ -1,0 +1,122 @@
+"""Reads from an event what its requests take (`node.leases.takes`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from msgspec.structs import replace
+
+from quorate.base.numbers import amount_of, number_of
+from quorate.dynamo.versions.dotted_version_vectors import name_of_put, with_shown
+from quorate.dynamo.versions.record_types import Cell, Context, Record, Sibling
+from quorate.dynamo.versions.version_vectors import covers
+from quorate.node.crdt import seen
+from quorate.node.crdt.changes import CLEAR, EXCHANGE, PATCH, REMOVE, REMOVE_SEEN, Change, Outcome, adopts
+from quorate.node.crdt.elements import COUNTER, SET, SORTED_SET, amount_in, cells_of
+from quorate.node.crdt.events import CellEvent
+from quorate.node.crdt.marked_sums import as_marked, rest_of
+from quorate.node.crdt.sums import marks_for, run_of, without_marked
+from quorate.node.leases.takes import Receipt, Span, Take
+
+
+def hands_out(changes: Sequence[Change]) -> bool:
+    """True if these changes return, edit or move data that a pop or GETDEL could take too."""
+    first = changes[0]
+    if first.action in (REMOVE, REMOVE_SEEN):
+        return first.name[:1] in (SET, SORTED_SET, COUNTER)
+    return first.action in (EXCHANGE, PATCH)
+
+
+def shows_increments(event: CellEvent) -> bool:
+    """True if the string that `event` has found includes increments that no reset has covered. Text hides them."""
+    if not without_marked(cells_of(event.found.cells, COUNTER), event.marks):
+        return False
+    return all(number_of(one.value) is not None for one in event.found.siblings[-1:])
+
+
+def spans_removed(event: CellEvent, changes: Sequence[Change], outcomes: Sequence[Outcome]) -> Iterator[Span]:
+    """Of the members that these changes remove."""
+    for change, outcome in zip(changes, outcomes, strict=True):
+        if change.action == REMOVE and outcome:
+            yield from _spans_of(event, cells_of(event.found.cells, change.name))
+        elif change.action == REMOVE_SEEN and isinstance(change.value, bytes):
+            yield from _moved_member(event, change.name, seen.decode(change.value))
+
+
+class Takings:
+    """What the requests of one event on `record` take. Create it before they are applied."""
+
+    def __init__(self, event: CellEvent, record: Record | None, rehearsed: Sequence[Span] | None) -> None:
+        """`rehearsed`: the spans of a long write that was worked out in steps."""
+        self._event = event
+        self._clock = {} if record is None else record.clock
+        self._rehearsed = rehearsed
+        self._strings = list(event.found.siblings)
+        self._sums = cells_of(event.found.cells, COUNTER)
+        self._runs = list(_spans_of(event, self._sums))
+        self._gone: set[bytes] = set()
+        self._is_cleared = False
+
+    def next(self, changes: tuple[Change, ...], outcomes: Sequence[Outcome]) -> tuple[Take, bool]:
+        """Call it for each request that was not refused, in order. Also returns `Receipt.is_vague`."""
+        first, was_cleared = changes[0], self._is_cleared
+        self._is_cleared |= first.action in (CLEAR, EXCHANGE, PATCH)
+        if not hands_out(changes):
+            return Take(()), adopts(changes) and not changes[1].name
+        if first.action == REMOVE_SEEN and first.name == COUNTER and isinstance(first.value, bytes):
+            return self._moved_string(seen.decode(first.value))
+        if first.action in (EXCHANGE, PATCH):
+            read = with_shown(Context(self._clock, marks=tuple(marks_for(self._sums))), self._strings)
+            versions = seen.of_string(read, self._strings)
+            return Take(() if was_cleared else self._shown(), versions), False
+        found = spans_removed(self._event, changes, outcomes) if self._rehearsed is None else self._rehearsed
+        if first.action == REMOVE and (was_cleared or self._gone):
+            found = [replace(one, is_handed_out=not was_cleared and one.name not in self._gone) for one in found]
+        spans = tuple(found)
+        if self._rehearsed is None:  # A long write has its event to itself.
+            self._gone.update([one.name for one in spans])
+        return Take(spans), False
+
+    def _shown(self) -> tuple[Span, ...]:
+        """Text hides increments."""
+        latest = self._strings[-1:]
+        is_text = bool(latest) and number_of(latest[0].value) is None
+        return (*map(_span_of_string, latest), *(() if is_text else self._runs))
+
+    def _moved_string(self, read: Context) -> tuple[Take, bool]:
+        """The read of a counter names neither its string nor where its runs began, so the record has to."""
+        spans = [Span(COUNTER, name, 0, 1) for name in read.ended]
+        spans += [_span_of_string(one) for one in self._strings if seen.includes(read, one)]
+        is_unchanged = read.clock == self._clock
+        return Take((*spans, *(self._runs if is_unchanged else ()))), bool(read.marks) and not is_unchanged
+
+
+def receipt_of(take: Take, is_vague: bool) -> Receipt | None:
+    spans = tuple([one for one in take.spans if one.is_handed_out])
+    return Receipt(spans, is_vague=is_vague) if spans or is_vague else None
+
+
+def _span_of_string(string: Sibling) -> Span:
+    return Span(COUNTER, name_of_put(string), 0, 1, 0, amount_of(number_of(string.value) or 0))
+
+
+def _spans_of(event: CellEvent, cells: Iterable[Cell]) -> Iterator[Span]:
+    for cell in cells:
+        if amount_in(cell.value) is None or (run := as_marked(cell.value)) is None:
+            yield Span(cell.name, cell.actor, cell.counter - 1, cell.counter)
+            continue
+        begin, before = max(0, run.run - 1, run.reset), rest_of(run.total, run.amount)
+        mark = event.marks.get(run_of(cell))
+        if mark is not None and mark.counter > begin:
+            begin, before = mark.counter, mark.amount
+        if begin < cell.counter:
+            yield Span(cell.name, cell.actor, begin, cell.counter, before, run.total, (run.run, cell.time))
+
+
+def _moved_member(event: CellEvent, name: bytes, read: Context) -> Iterator[Span]:
+    """The move has copied what it has `read`, even if that is gone by now."""
+    yield from _spans_of(event, [one for one in cells_of(event.found.cells, name) if covers(read.clock, *one.dot)])
+    for actor, counter in read.clock.items():
+        yield Span(name, actor, counter - 1, counter)
+    for mark in read.marks:
+        yield Span(name, mark.actor, max(0, mark.run - 1), mark.counter, run=(mark.run, mark.time))

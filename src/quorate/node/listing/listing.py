@@ -1,0 +1,498 @@
+"""Listing the keys of a bucket: a merged, paged walk over the partitions.
+
+A page goes partition by partition in ring order, some at a time. For each of them R replicas list the live keys that
+they hold, and the lists are merged. Replicas that agree on a key (equal digests) decide; a key on which they differ is
+read with a quorum. So a page is as true as a get of each of its keys, and costs little more than R scans. If buckets
+have different numbers of replicas, a listing of all buckets asks R replicas for each of these numbers.
+
+Tombstones and expired values are looked at as well, and there may be any number of them. So a page is
+bounded by time: after `LIST_PAGE_MS` it ends where it is, maybe short or empty, with a cursor. The same goes for a page
+that cannot go on, once it has come any further than the one before it.
+
+Keys are in order within a partition, partitions in ring order; the cursor is a place in that walk, so a listing may
+be continued through any node and after any restart. Each page ends further on than it began, so a listing ends.
+
+If the prefix contains a `{tag}`, all keys are in one partition, and the walk visits no other. This is how ranges are
+read: in order, in either direction, with values. Where replicas agree on a key, its value is read from this node's own
+record, if it is one of them.
+
+In a `conflicts=none` bucket, a record is decided if a majority lists it with the same digest. Replicas give no digest
+for a record that is not their vote, and they list deleted keys too: an undecided delete may hide a decided value. Every
+other key is read with a get, which settles it.
+
+Rejected:
+- one globally sorted listing: each page would have to visit all partitions;
+- values in the replicas' lists: nodes that are replicas do not need them, and clients send ranges to one of these.
+"""
+
+from __future__ import annotations
+
+import binascii
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from quorate.base.errors import CallerError, StorageError
+from quorate.base.keyspace import (
+    ALL_BUCKETS,
+    bucket_name,
+    canonical_name,
+    check_tag,
+    slot_of_tag,
+    split_listed_key,
+    storage_key,
+)
+from quorate.base.limits import (
+    KEY_BYTES_MAX,
+    LIST_PAGE_KEYS_MAX,
+    LIST_PAGE_MS,
+    LISTED_READS_MAX,
+    RANGE_BYTES_MAX,
+    SLOTS,
+)
+from quorate.base.ranges import STORAGE_KEY_BYTES_MAX
+from quorate.dynamo.gossip.gather import Answers, GatherOperation
+from quorate.dynamo.quorum.get_operation import NO_ROOM, result_of, without_unread
+from quorate.dynamo.quorum.replica import Replica
+from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
+from quorate.dynamo.versions.record import decode_record
+from quorate.node.messages import (
+    SCAN_PARTITIONS_MAX,
+    UNKNOWN_DIGEST,
+    Message,
+    Scan,
+    ScannedKey,
+    ScannedPartition,
+    ScanPosition,
+    ScanReply,
+    Status,
+)
+from quorate.node.store import OTHER_SEGMENT, Failure, GetRequest, GetResult, KeysPage, KeysRequest
+from quorate.node.users.users import covers
+from quorate.storage.record_cache import Stored
+
+if TYPE_CHECKING:
+    from quorate.dynamo.quorum.coordinator import Coordinator
+
+KeysReply = Callable[[KeysPage | Failure], None]
+Place = tuple[int, bytes]
+"""(partition, where in it to go on: at a key, or at the smallest byte string after one)"""
+Candidate = tuple[int, bytes, int]
+"""(partition, key, the digest of the live record that all asked replicas hold, or else `UNKNOWN_DIGEST`)"""
+Found = dict[bytes, GetResult | None]
+"""Keys that are live, with what they hold if that was asked for."""
+
+
+def encode_cursor(partition: int, begin: bytes) -> str:
+    return urlsafe_b64encode(partition.to_bytes(2, "big") + begin).decode().rstrip("=")
+
+
+def decode_cursor(cursor: str, partitions: int) -> tuple[int, bytes]:
+    """(partition, where in it to go on); raises `CallerError`."""
+    if not cursor:
+        return 0, b""
+    problem = CallerError("the cursor is malformed; pass the one that the previous page returned, unchanged")
+    if len(cursor) > 2 * KEY_BYTES_MAX:
+        raise problem
+    try:
+        raw = urlsafe_b64decode(cursor.encode("ascii") + b"=" * (-len(cursor) % 4))
+    except (binascii.Error, UnicodeEncodeError, ValueError):
+        raise problem from None
+    if not 2 <= len(raw) <= 1 + STORAGE_KEY_BYTES_MAX or int.from_bytes(raw[:2], "big") >= partitions:
+        raise problem
+    return int.from_bytes(raw[:2], "big"), raw[2:]
+
+
+class Listing:
+    """One page in the making."""
+
+    def __init__(self, coordinator: Coordinator, replica: Replica, request: KeysRequest, reply: KeysReply) -> None:
+        self._coordinator = coordinator
+        self._replica = replica
+        self._request = request
+        self._reply = reply
+        self._limit = min(request.limit, LIST_PAGE_KEYS_MAX)
+        self._timeout_ms = request.timeout_ms or coordinator.ports.options.request_timeout_ms
+        self._started_ms = coordinator.ports.clock.monotonic_ms()
+        self._deadline_ms = self._started_ms + self._timeout_ms
+        self._found: list[bytes] = []
+        self._results: list[GetResult] = []
+        self._read_bytes = 0
+        """In these results."""
+        self._counted_bytes = 0
+        """How much of that counts in the node's memory for clients."""
+        self._scanned: dict[bytes, Stored] = {}
+        """Storage key → the register that this node has listed. A proposal may replace it before the others answer."""
+        self._scanned_bytes = 0
+        self._begin, self._end = request.prefix + request.start, request.prefix + request.stop if request.stop else b""
+        self._last_partition = coordinator.view.ring.partitions - 1
+        self._partition = 0
+        self._next_key = b""
+        self._began = (0, b"")
+        self._asked: dict[int, list[int]] = {}
+        self._silent: dict[int, bool] = {}
+        """Members that did not answer, or could not: they are not asked again for this page."""
+
+    def start(self) -> None:
+        try:
+            if self._limit < 1:
+                raise CallerError("limit must be at least 1")
+            self._begin_walk()
+        except CallerError as error:
+            self._reply(Failure("caller", str(error)))
+            return
+        if len(self._request.prefix) > KEY_BYTES_MAX:
+            self._reply(KeysPage([], ""))  # No key begins with that, and no peer takes the question.
+            return
+        if self._partition > self._last_partition:
+            self._reply(KeysPage([], ""))  # An empty segment.
+            return
+        self._next_window()
+
+    def _begin_walk(self) -> None:
+        """Raises `CallerError`."""
+        request = self._request
+        partitions = self._coordinator.view.ring.partitions
+        self._partition, self._next_key = decode_cursor(request.cursor, partitions)
+        slot = slot_of_tag(request.bucket, request.prefix)
+        if slot is not None:
+            self._last_partition = slot * partitions // SLOTS
+            if request.cursor and self._partition != self._last_partition:
+                raise CallerError(
+                    "the cursor is that of another listing; pass the same arguments as for the page before"
+                )
+            self._partition = self._last_partition
+        else:
+            self._enter_segment(partitions)
+        for bound in (request.start, request.stop):
+            if request.prefix and bound.startswith(request.prefix):
+                begins = request.prefix[:32].decode("utf-8", "replace")
+                raise CallerError(f"a range begins and ends with what follows '{begins}' in the keys: leave that out")
+            if len(request.prefix + bound) > KEY_BYTES_MAX:
+                raise CallerError(f"a key has at most {KEY_BYTES_MAX} bytes, so no range begins or ends with more")
+        self._began = self._partition, self._next_key
+
+    def _enter_segment(self, partitions: int) -> None:
+        """Raises `CallerError`."""
+        request = self._request
+        index, count = request.segment
+        first, self._last_partition = index * partitions // count, (index + 1) * partitions // count - 1
+        self._partition = max(self._partition, first)
+        if request.after and not request.cursor:
+            self._partition = check_tag(request.bucket, request.after) * partitions // SLOTS
+            self._next_key = request.after + b"\x00"
+            if not first <= self._partition <= self._last_partition:
+                raise CallerError(OTHER_SEGMENT)
+
+    def _next_window(self) -> None:
+        """Ask R replicas of each of the next partitions."""
+        coordinator = self._coordinator
+        end = min(self._partition + SCAN_PARTITIONS_MAX, self._last_partition + 1)
+        positions: dict[int, list[ScanPosition]] = {}
+        self._asked = {}
+        for partition in range(self._partition, end):
+            chosen, missing = self._choose(partition)
+            if missing:
+                if self._asked:
+                    break  # Those before it can be listed, so the page may end there.
+                self._stop(coordinator.peers.failure("unavailable", f"partition {partition} cannot be listed", missing))
+                return
+            self._asked[partition] = chosen
+            position = self._position(partition)
+            for member in chosen:
+                positions.setdefault(member, []).append(position)
+        self._ask(positions)
+
+    def _choose(self, partition: int) -> tuple[list[int], list[int]]:
+        """(R replicas for each kind of bucket, those that lack if there are fewer)."""
+        coordinator = self._coordinator
+        asked: dict[int, bool] = {}
+        for bucket in coordinator.view.listed(self._request.bucket, self._request.among):
+            placement = bucket.placements[partition]
+            readable = placement.coordinates and not coordinator.filling.may_lack_keys(partition, bucket.scheme)
+            readable = readable and not self._replica.abstains(partition, self._request.bucket)
+            chosen = [coordinator.ports.number] if readable else []
+            chosen += coordinator.peers.nearest_first(placement.others, 0)
+            chosen = [member for member in chosen if member not in self._silent]
+            missing = [number for number in placement.replicas if number not in chosen]
+            if len(chosen) < bucket.r and missing:  # A cluster may have fewer than r nodes.
+                return [], missing
+            asked.update(dict.fromkeys(chosen[: bucket.r], True))
+        return list(asked), []
+
+    def _position(self, partition: int) -> ScanPosition:
+        """What is left of a partition."""
+        begin, end = self._begin, self._end
+        if partition == self._partition and self._next_key:
+            if self._request.reverse:
+                end = self._next_key
+            else:
+                begin = max(begin, self._next_key)
+        return ScanPosition(partition, begin, end)
+
+    def _after(self, partition: int, key: bytes) -> Place:
+        """Where to go on after a key."""
+        if not self._request.reverse:
+            return partition, key + b"\x00"
+        return (partition, key) if key > self._begin else (partition + 1, b"")
+
+    def _ask(self, positions: dict[int, list[ScanPosition]]) -> None:
+        coordinator = self._coordinator
+        # Half of the time at most for those who may turn out to be silent.
+        remaining_ms = int(min(self._deadline_ms - coordinator.ports.clock.monotonic_ms(), self._timeout_ms / 2))
+        if remaining_ms <= 0:
+            self._stop(
+                coordinator.peers.failure("unavailable", "the keys could not be listed in time", list(self._silent))
+            )
+            return
+        gather = GatherOperation(coordinator.peers, remaining_ms, self._merge)
+        questions: dict[int, Message] = {}
+        for member, wanted in positions.items():
+            message = Scan(
+                gather.id,
+                remaining_ms,
+                coordinator.view.version,
+                self._request.bucket,
+                self._request.prefix,
+                wanted,
+                self._limit - len(self._found) + 1,
+                coordinator.ports.clock.wall_ms(),
+                self._request.reverse,
+            )
+            if member == coordinator.ports.number:
+                try:
+                    scanned = self._replica.scan(message)
+                    self._keep_registers(scanned)
+                    gather.answers[member] = ScanReply(gather.id, Status.OK, scanned)
+                except StorageError:
+                    coordinator.ports.count("scans_failed")
+            else:
+                questions[member] = message
+        gather.send(questions)
+
+    def _keep_registers(self, scanned: list[ScannedPartition]) -> None:
+        """Keep the records that this node has just listed for a range, if there is room. Raises `StorageError`."""
+        coordinator, name = self._coordinator, self._request.bucket
+        self._release_registers()
+        if not (self._request.values and coordinator.view.bucket(name).serialised):
+            return
+        kept = {}
+        for listed in scanned:
+            for item in listed.keys:
+                key = storage_key(listed.partition, name, item.key)
+                if item.live and item.digest != UNKNOWN_DIGEST and (stored := coordinator.storage.records.read(key)):
+                    kept[key] = stored
+        size_bytes = sum(len(stored[2]) for stored in kept.values())
+        if coordinator.load.memory.begin_read(size_bytes):
+            self._scanned, self._scanned_bytes = kept, size_bytes
+
+    def _release_registers(self) -> None:
+        if self._scanned:
+            self._coordinator.load.memory.end_read(self._scanned_bytes)
+            self._scanned = {}
+
+    def _merge(self, answers: Answers) -> None:
+        """Merge what the replicas listed, partition by partition, as far as R of them got."""
+        asked_members = {member: True for asked in self._asked.values() for member in asked}
+        first = next(iter(self._asked))
+        silent = [
+            member
+            for member in asked_members
+            if member not in answers
+            or answers[member].status != Status.OK
+            or (member in self._asked[first] and all(found.partition != first for found in answers[member].partitions))
+        ]
+        if silent:
+            # Each time there are fewer to ask, so this comes to an end.
+            self._silent.update(dict.fromkeys(silent, True))
+            self._next_window()
+            return
+        listed: dict[int, dict[int, ScannedPartition]] = {}
+        for member, message in answers.items():
+            if message.status == Status.OK:
+                for scanned in message.partitions:
+                    listed.setdefault(scanned.partition, {})[member] = scanned
+        room = self._limit - len(self._found)
+        candidates: list[Candidate] = []
+        reached: Place | None = None
+        for partition, asked in self._asked.items():
+            found = [listed.get(partition, {}).get(member) for member in asked]
+            whole = [scanned for scanned in found if scanned is not None]
+            if len(whole) < len(asked):
+                break
+            merged, end = merge_partition(whole, self._request.reverse)
+            candidates += self._candidates(partition, merged)
+            reached = (partition + 1, b"") if end is None else self._after(partition, end)
+            if end is not None or len(candidates) > room:
+                break
+        assert reached is not None, "every replica lists at least the first partition that it was asked for"
+        self._decide(candidates, reached)
+
+    def _candidates(self, partition: int, merged: list[ScannedKey]) -> list[Candidate]:
+        """The keys of `merged` that may be live."""
+        view = self._coordinator.view
+        if view.has_bucket_generations:
+            is_live = view.bucket_generations.is_live
+            merged = [item for item in merged if is_live(split_listed_key(self._request.bucket, item.key)[0])]
+        if among := self._request.among:
+            names = [bucket_name(split_listed_key(self._request.bucket, item.key)[0]) for item in merged]
+            wanted = {name: any(covers(pattern, name) for pattern in among) for name in dict.fromkeys(names)}
+            merged = [item for item, name in zip(merged, names, strict=True) if wanted[name]]
+        if not view.has_registers:
+            return [(partition, item.key, item.digest) for item in merged if item.live]
+        candidates = []
+        for item in merged:
+            bucket = view.bucket(split_listed_key(self._request.bucket, item.key)[0])
+            # While the partition moves, a decision takes a majority of both sides, and only one side was asked.
+            if bucket.serialised and (item.digest == UNKNOWN_DIGEST or bucket.placements[partition].sides):
+                candidates.append((partition, item.key, UNKNOWN_DIGEST))
+            elif item.live or self._request.deleted:
+                candidates.append((partition, item.key, item.digest))
+        return candidates
+
+    def _decide(self, candidates: list[Candidate], reached: Place) -> None:
+        """Read the keys on which replicas differ, and with values all others as well; then take what the page holds."""
+        found: Found = {}
+        doubtful: list[bytes] = []
+        for index, (partition, key, digest) in enumerate(candidates, start=1):
+            agreed = digest != UNKNOWN_DIGEST
+            result = self._read_here(partition, key, digest) if agreed and self._request.values else None
+            if not agreed or (result is None and self._request.values):
+                doubtful.append(key)
+            elif result is None or result.found:
+                found[key] = result
+            if index < len(candidates) and (
+                len(self._found) + len(found) >= self._limit
+                or len(doubtful) >= max(self._limit, LISTED_READS_MAX)
+                or self._read_bytes >= RANGE_BYTES_MAX
+            ):
+                candidates, reached = candidates[:index], self._after(partition, key)
+                break
+        self._release_registers()
+        self._read(doubtful, found, lambda: self._take(candidates, found, reached))
+
+    def _read_here(self, partition: int, key: bytes, digest: int) -> GetResult | None:
+        """What this node's record holds (a register only with the agreed `digest`); None: ask the others."""
+        coordinator, name = self._coordinator, self._request.bucket
+        if coordinator.ports.number not in self._asked[partition]:
+            return None
+        stored_key = storage_key(partition, name, key)
+        try:
+            stored = self._scanned.get(stored_key) or coordinator.storage.records.read_written(stored_key)
+            if stored is None or (stored[0] != digest and coordinator.view.bucket(name).serialised):
+                return None
+            record = decode_record(stored[2])
+        except (StorageError, msgspec.DecodeError):
+            return None
+        self._read_bytes += len(stored[2])
+        bucket = coordinator.view.bucket(name)
+        if bucket.shows_one:
+            record = resolve_last_write_wins(record)
+        now_ms = coordinator.ports.clock.wall_ms()
+        result = result_of(record, stored_key, now_ms, bucket.serialised)
+        return without_unread(coordinator, stored_key, record, result, now_ms)
+
+    def _read(self, keys: list[bytes], found: Found, then: Callable[[], None]) -> None:
+        """Read `keys` with a quorum, some at a time, and add those that hold a value to `found`."""
+        if not keys:
+            then()
+            return
+        if not self._count_bytes():
+            self._stop(Failure("overloaded", NO_ROOM, [], 1_000))
+            return
+        asked, later = keys[:LISTED_READS_MAX], keys[LISTED_READS_MAX:]
+        left = len(asked)
+        failures: list[Failure] = []
+
+        def on_result(key: bytes, result: GetResult | Failure) -> None:
+            nonlocal left
+            left -= 1
+            if isinstance(result, Failure):
+                failures.append(result)
+            elif result.found or self._request.deleted:
+                found[key] = result if self._request.values else None
+                if self._request.values:
+                    self._read_bytes += len(msgspec.msgpack.encode(result))
+            if not left:
+                if failures:
+                    self._stop(failures[0])
+                else:
+                    self._read(later, found, then)
+
+        remaining_ms = max(1, int(self._deadline_ms - self._coordinator.ports.clock.monotonic_ms()))
+        for key in asked:
+            request = GetRequest(*split_listed_key(self._request.bucket, key), 0, remaining_ms)
+            self._coordinator.get(request, lambda result, key=key: on_result(key, result))  # type: ignore[misc]
+
+    def _take(self, candidates: list[Candidate], found: Found, reached: Place) -> None:
+        """Take what fits into the page, and go on from there or end it."""
+        for index, (partition, key, _) in enumerate(candidates, start=1):
+            if key not in found:
+                continue
+            self._found.append(key)
+            result = found[key]
+            if result is not None:
+                self._results.append(result)
+            if len(self._found) == self._limit:
+                if index < len(candidates):
+                    reached = self._after(partition, key)
+                break
+        self._partition, self._next_key = reached
+        coordinator = self._coordinator
+        full = len(self._found) >= self._limit or self._read_bytes >= RANGE_BYTES_MAX
+        late = coordinator.ports.clock.monotonic_ms() - self._started_ms >= LIST_PAGE_MS
+        if self._partition > self._last_partition or full or late or not self._count_bytes():
+            self._answer(self._page())
+        else:
+            coordinator.ports.scheduler.call_soon(self._next_window)
+
+    def _count_bytes(self) -> bool:
+        """Others are asked while this node holds what it has read. Is there room for that?"""
+        more = self._read_bytes - self._counted_bytes
+        if more and not self._coordinator.load.memory.begin_read(more):
+            return False
+        self._counted_bytes = self._read_bytes
+        return True
+
+    def _page(self) -> KeysPage:
+        ended = self._partition > self._last_partition
+        cursor = "" if ended else encode_cursor(self._partition, self._next_key)
+        keys = self._found
+        if self._request.bucket == ALL_BUCKETS:
+            keys = [canonical_name(*split_listed_key(ALL_BUCKETS, key)) for key in keys]
+        return KeysPage(keys, cursor, self._results)
+
+    def _stop(self, failure: Failure) -> None:
+        """The page cannot go on: it ends where it is, if that is further on than where it began."""
+        self._answer(failure if (self._partition, self._next_key) == self._began else self._page())
+
+    def _answer(self, result: KeysPage | Failure) -> None:
+        self._release_registers()
+        self._coordinator.load.memory.end_read(self._counted_bytes)
+        self._reply(result)
+
+
+def merge_partition(lists: list[ScannedPartition], reverse: bool = False) -> tuple[list[ScannedKey], bytes | None]:
+    """Merge what several replicas list of one partition, and return the key up to which all have looked (None: to the
+    end). A merged key is live if any replica lists it so, and has `UNKNOWN_DIGEST` unless all list the same digest.
+
+    If a list is incomplete, nothing can be said of keys after its end; the merge stops at the earliest such end.
+    """
+    ends = [scanned.keys[-1].key for scanned in lists if not scanned.complete]
+    end = (max(ends) if reverse else min(ends)) if ends else None
+    by_key: dict[bytes, list[ScannedKey]] = {}
+    for scanned in lists:
+        for item in scanned.keys:
+            if end is None or (item.key >= end if reverse else item.key <= end):
+                by_key.setdefault(item.key, []).append(item)
+    merged = []
+    for key in sorted(by_key, reverse=reverse):
+        items = by_key[key]
+        first = items[0]
+        if items.count(first) == len(lists):
+            merged.append(first)
+        else:
+            merged.append(ScannedKey(key, UNKNOWN_DIGEST, any(item.live for item in items)))
+    return merged, end

@@ -1,0 +1,56 @@
+"""Keeps a listing in one bucket generation (`node.buckets.bucket_epochs`), so that its pages never mix two.
+
+A cursor ends with the id that it belongs to, and is refused once another is live. A listing of all buckets carries the
+ring version of the last swap instead: it can continue after a delete, which only removes keys.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.keyspace import ALL_BUCKETS
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.replica import Replica
+from quorate.node.listing.listing import KeysReply, Listing
+from quorate.node.store import Failure, KeysPage, KeysRequest
+
+REPLACED: Final = "the bucket was deleted or replaced during this listing. Start again without a cursor"
+RESTARTS_MAX: Final = 3
+
+
+def list_page(
+    coordinator: Coordinator, replica: Replica, request: KeysRequest, reply: KeysReply, restarts: int = RESTARTS_MAX
+) -> None:
+    view = coordinator.view
+    table, tag = view.bucket_generations, _tag(coordinator, request.bucket)
+    position, dot, number = request.cursor.partition(".")
+    if dot and not (position and number.isdecimal()):
+        position = "?"  # `Listing` refuses it as malformed.
+    elif request.cursor and dot + number != tag:
+        reply(Failure("caller", REPLACED))
+        return
+    version = view.version
+    clock = coordinator.ports.clock
+    ends_ms = clock.monotonic_ms() + (request.timeout_ms or coordinator.ports.options.request_timeout_ms)
+
+    def on_page(page: KeysPage | Failure) -> None:
+        # Replicas with a newer ring refuse a scan, which may have failed the page.
+        outdated = view.bucket_generations is not table or (isinstance(page, Failure) and view.version != version)
+        left_ms = int(ends_ms - clock.monotonic_ms())
+        if outdated and restarts and left_ms > 0:
+            list_page(coordinator, replica, replace(request, timeout_ms=left_ms), reply, restarts - 1)
+        elif tag != _tag(coordinator, request.bucket):
+            reply(Failure("caller", REPLACED))
+        else:
+            reply(replace(page, cursor=page.cursor + tag) if isinstance(page, KeysPage) and page.cursor else page)
+
+    stored = request.bucket if request.bucket == ALL_BUCKETS else table.live(request.bucket)
+    Listing(coordinator, replica, replace(request, bucket=stored, cursor=position), on_page).start()
+
+
+def _tag(coordinator: Coordinator, bucket: bytes) -> str:
+    table = coordinator.view.bucket_generations
+    number = table.swapped if bucket == ALL_BUCKETS else table.entry(bucket).live
+    return f".{number}" if number else ""

@@ -1,0 +1,212 @@
+"""Candidates: nodes that wait to become members, as this node has heard of them.
+
+A candidate says who it is about once a second, to every member that it can reach; so each member knows it, and any of
+them can be told to let it in. It is forgotten when it falls silent. If there are too many, the one that was silent for
+longest makes room, so that invented ones keep nobody out. What it claims is checked before it is kept.
+
+A candidate with the name of a member is that member, whose disk was lost: it gets its identity back, without an
+operator, once more than half of the other members have tried and none of them got an answer from the former process.
+If another host is out of reach as well, the network may be split, and the missing members may go on with each other
+and acknowledge writes that nobody here has. Then an operator has to say what is lost. If former and new process still
+meet, the members refuse one of them (`node.peers.known_incarnations`).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError
+from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBER_WEIGHT_MAX, WORKERS_MAX
+from quorate.base.node_ports import Ports
+from quorate.base.plain_text import shell_word
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.ring.metadata import without_secrets
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.view import ClusterView
+from quorate.net.address import split_address
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.plans.obstacles import removal_of
+from quorate.node.membership.reachable_members import Present, find_reachable
+from quorate.node.membership.secrets import id_of_key
+from quorate.node.membership.workers import called
+from quorate.node.messages import Candidacy, CandidacyReply
+
+log = logging.getLogger(__name__)
+
+CANDIDATES_MAX: Final = 64
+SILENT_AFTER_MS: Final = 15_000.0
+_ID_DIGITS: Final = 32
+assert WORKERS_MAX <= CANDIDATES_MAX, "all workers of a host can wait to be joined by one plan"
+
+
+class Candidates:
+    """By id."""
+
+    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, rings: RingKeeper) -> None:
+        self._ports = ports
+        self._view = view
+        self._peers = peers
+        self._rings = rings
+        self._heard: dict[str, tuple[Candidacy, float]] = {}
+
+    def on_candidacy(self, message: Candidacy, answer: Callable[[CandidacyReply], None]) -> None:
+        """Note who asks, and tell it where it stands."""
+        members = self._view.ring.members
+        known = any(member.id == message.id for member in members)
+        ring = self._rings.chain.confirmed
+        if not known or message.id != id_of_key(message.key):
+            ring = without_secrets(ring)
+        reply = CandidacyReply(ring, self._fault(message), self._ports.options.grace_ms // 1000)
+        former = next((member for member in members if member.name == message.name), None)
+        if not reply.refused and not known and former is not None and self._view.is_member:
+            self._give_back(former, reply, answer)
+            return
+        if not reply.refused and not known:
+            self._note(message)
+        answer(reply)
+
+    def present(self) -> list[tuple[Candidacy, float]]:
+        """Those that have been heard of lately: (what it said, when: monotonic milliseconds)."""
+        now_ms = self._ports.clock.monotonic_ms()
+        members = {member.id: True for member in self._view.ring.members}
+        self._heard = {
+            id: found for id, found in self._heard.items() if now_ms - found[1] <= SILENT_AFTER_MS and id not in members
+        }
+        return list(self._heard.values())
+
+    def called(self, name: str, if_member: str = "") -> list[Candidacy]:
+        """The candidate with this name or id, or those that are the workers of the host of this name; raises
+        `CallerError`, with `if_member` if it has joined already."""
+        present = [found for found, _ in self.present()]
+        found = called(present, name)
+        for candidate in found:
+            same = sum(other.name == candidate.name for other in found)
+            if same > 1:
+                raise CallerError(f"{same} candidates are called '{candidate.name}': name the one you mean by its id")
+        if not found and called(self._view.ring.members, name):
+            raise CallerError(f"{name} is already a member{if_member}")
+        if not found:
+            known = ", ".join(candidate.name for candidate in present) or "none"
+            raise CallerError(
+                f"no node called '{name}' waits to join (candidates: {known}); start it with "
+                f"`quorate start --name {shell_word(name)} --data DIR --join {self._own_peer_address()}`"
+            )
+        return found
+
+    def in_region(self, region: str) -> list[Candidacy]:
+        """All candidates in this region, in the same order at every member. Raises `CallerError` if there are none."""
+        present = sorted((found for found, _ in self.present()), key=lambda one: (one.name, one.id))
+        found = [candidate for candidate in present if candidate.region == region]
+        if not found:
+            known = ", ".join(f"{one.name} in {one.region or 'no region'}" for one in present) or "none"
+            raise CallerError(
+                f"no node in region '{region}' waits to join (candidates: {known}). Start it with `quorate start --name"
+                f" NAME --data DIR --region {region} --join {self._own_peer_address()}`"
+            )
+        return found
+
+    def rows(self) -> list[dict[str, Any]]:
+        """For people."""
+        now_ms = self._ports.clock.monotonic_ms()
+        fields = ("name", "id", "host", "zone", "weight", "peer_address", "client_address")
+        return [
+            {
+                **{field: getattr(found, field) for field in fields},
+                **({"region": found.region} if found.region else {}),
+                "heard_s_ago": round((now_ms - when_ms) / 1000, 1),
+            }
+            for found, when_ms in sorted(self.present(), key=lambda pair: pair[0].name)
+        ]
+
+    def _give_back(self, former: Member, reply: CandidacyReply, answer: Callable[[CandidacyReply], None]) -> None:
+        """Answer a node with an empty disk and the name of the member `former`."""
+        if not self._view.serves:
+            answer(replace(reply, waits_for=self._rings.why_not_serving))
+            return
+        members = self._view.ring.members
+
+        def on_found(present: Present, tried: int) -> None:
+            others = len(self._view.names) - 1
+            down = [number for number in self._view.other_numbers if not self._peers.usable(number)]
+            elsewhere = [member for member in members if member.number in down and member.host != former.host]
+            if present:
+                by = ", ".join(self._peers.names(present[former.number]))
+                text = (
+                    f"a member called '{former.name}' is running at {former.peer_address} and answered {by} just now."
+                    " Start a new node with another --name. To give this one an empty disk, stop it first"
+                )
+                answer(replace(reply, refused=text))
+            elif 2 * tried <= others:
+                text = (
+                    f"{tried} of the {others} other members of the cluster can be reached, and it takes more than half"
+                    f" of them to confirm that the former {former.name} has stopped. Start the others. If they are lost"
+                    f" for good, run {removal_of(self._view, down, may_plan=False)}"
+                )
+                answer(replace(reply, waits_for=text))
+            elif elsewhere:
+                missing = ", ".join(member.name for member in elsewhere)
+                text = (
+                    f"{missing} cannot be reached either, so the network may be split, and {former.name} may still run."
+                    f" Start {missing}. If it is lost for good, run"
+                    f" {removal_of(self._view, [member.number for member in elsewhere])}"
+                )
+                answer(replace(reply, waits_for=text))
+            else:
+                log.info("%s has an empty disk: it gets its identity back, and is filled", former.name)
+                answer(replace(reply, ring=self._rings.chain.confirmed, returns_as=former.id))
+
+        find_reachable(self._ports, self._view, self._peers, [former.number], on_found)
+
+    def _note(self, message: Candidacy) -> None:
+        self._heard.pop(message.id, None)
+        if len(self._heard) >= CANDIDATES_MAX and len(self.present()) >= CANDIDATES_MAX:
+            del self._heard[next(iter(self._heard))]
+        self._heard[message.id] = (message, self._ports.clock.monotonic_ms())  # The last heard is the last one.
+
+    def _own_peer_address(self) -> str:
+        ring = self._view.ring
+        own = [member for member in ring.members if member.number == self._ports.number]
+        return own[0].peer_address if own else "HOST:PEERPORT"
+
+    def _fault(self, message: Candidacy) -> str:
+        """Why this node can never be let in as it is; empty if it can."""
+        if any(gone.id == message.id for gone in self._view.ring.departed):
+            return f"{message.name} was removed from this cluster: give it an empty data directory to join anew"
+        return malformed(message)
+
+
+def malformed(message: Candidacy) -> str:
+    """Why what a candidate says about itself can be no member; empty if it can."""
+    texts = (message.name, message.host, message.zone, message.region, message.software, message.engine)
+    if len(message.id) != _ID_DIGITS or not message.name or max(map(len, texts)) > MEMBER_TEXT_CHARACTERS_MAX:
+        return "what the candidate says about itself is malformed"
+    if not 1 <= message.weight <= MEMBER_WEIGHT_MAX:
+        return f"a weight is from 1 to {MEMBER_WEIGHT_MAX}; the candidate has {message.weight}"
+    for address in (message.peer_address, message.client_address, message.http_address):
+        if len(address) > MEMBER_TEXT_CHARACTERS_MAX:
+            return f"an address of the candidate has more than {MEMBER_TEXT_CHARACTERS_MAX} characters"
+        try:
+            split_address(address)
+        except CallerError as error:
+            return f"an address of the candidate is bad: {error}"
+    return ""
+
+
+def as_member(candidate: Candidacy, number: int) -> Member:
+    """What the candidate will be in the ring."""
+    return Member(
+        number=number,
+        id=candidate.id,
+        name=candidate.name,
+        host=candidate.host,
+        zone=candidate.zone,
+        weight=candidate.weight,
+        peer_address=candidate.peer_address,
+        client_address=candidate.client_address,
+        http_address=candidate.http_address,
+        region=candidate.region,
+    )

@@ -1,0 +1,97 @@
+"""Raising the cluster's feature level (`base.feature_level`): a ring decision, once every member supports it.
+
+Each member is asked just before the decision, because gossip may still show a program that the member no longer runs.
+The decision applies only to the members that were asked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.view import ClusterView
+from quorate.net.waits import answers, run
+from quorate.node.buckets.bucket_changes import known_everywhere
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.paxos.decisions import RingDecisions
+from quorate.node.messages import StatusRequest
+from quorate.node.store import Admin, Failure
+
+ASK_TIMEOUT_MS: Final = 1_000
+
+Reply = Callable[[Admin | Failure], None]
+Supported = dict[str, int | None]
+"""Member's name → the highest level that its program supports; None if it did not answer."""
+
+
+class LevelChanges:
+    """The feature level of this cluster, shown and raised from this node."""
+
+    def __init__(
+        self, ports: Ports, view: ClusterView, peers: Peers, rings: RingKeeper, decisions: RingDecisions
+    ) -> None:
+        self._ports = ports
+        self._view = view
+        self._peers = peers
+        self._rings = rings
+        self._decisions = decisions
+
+    def show(self, reply: Reply) -> None:
+        """See `node.store.Store.feature_level`."""
+        run(self._supported(self._view.ring.members), lambda supported: reply(self._document(supported)))
+
+    def raise_level(self, reply: Reply) -> None:
+        """See `node.store.Store.raise_feature_level`."""
+        run(self._raised(), reply)
+
+    async def _raised(self) -> Admin | Failure:
+        view = self._view
+        if not view.serves:
+            return Failure("unavailable", self._rings.why_not_serving)
+        asked = view.ring.members
+        supported = await self._supported(asked)
+        if view.metadata.level == FEATURE_LEVEL_MAX:
+            return self._document(supported)
+        if missing := [name for name, level in supported.items() if level is None]:
+            text = f"every member must confirm its version, and {', '.join(missing)} did not answer. Start or remove it"
+            return Failure("unavailable", text)
+        level = min(FEATURE_LEVEL_MAX, *filter(None, supported.values()))
+        if level <= view.metadata.level:
+            older = ", ".join(name for name, found in supported.items() if found == level)
+            return Failure("caller", f"upgrade {older} first: the version there supports only feature level {level}")
+
+        def raised(present: ClusterMetadata) -> ClusterMetadata:
+            if present.ring.transition is not None or present.ring.members != asked:
+                raise CallerError("the cluster is changing. Wait until `quorate transfers` shows no change")
+            ring = replace(present.ring, version=present.ring.version + 1)
+            return replace(present, ring=ring).at_level(max(level, present.level))
+
+        if failure := await self._decisions.decided(raised):
+            return failure
+        await known_everywhere(self._ports, view, self._peers, view.version)
+        return self._document(supported)
+
+    async def _supported(self, members: list[Member]) -> Supported:
+        others = [member.number for member in members if member.number != self._ports.number]
+        found = await answers(self._peers, others, lambda id: StatusRequest(id, ASK_TIMEOUT_MS), ASK_TIMEOUT_MS)
+        levels = {number: level_supported(msgspec.json.decode(answer.report)) for number, answer in found.items()}
+        levels[self._ports.number] = FEATURE_LEVEL_MAX
+        return {member.name: levels.get(member.number) for member in members}
+
+    def _document(self, supported: Supported) -> Admin:
+        return Admin({"feature_level": self._view.metadata.level, "supported": supported})
+
+
+def level_supported(report: dict[str, Any]) -> int:
+    """The highest level of the node that sent this status report."""
+    level = report.get("feature_level_max")
+    return max(level, FEATURE_LEVEL_MIN) if isinstance(level, int) else FEATURE_LEVEL_MIN

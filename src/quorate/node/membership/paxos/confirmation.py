@@ -1,0 +1,48 @@
+"""Confirms this node's ring with a majority of the members.
+
+A node that was stalled still has its connections, and does not know yet that its ring is old. Requests for keys find
+that out from the replicas. An answer that rests on the ring alone, such as "no such table", needs this check.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.ring.view import ClusterView
+from quorate.net.waits import answers, pause
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.paxos.protocol import majority
+from quorate.node.messages import StandingAsk
+from quorate.node.store import Failure
+
+PATIENCE_MS: Final = 3_000
+ASK_TIMEOUT_MS: Final = 500
+ASK_INTERVAL_MS: Final = 20
+NO_MAJORITY: Final = Failure("unavailable", "this node cannot reach a majority of the members")
+
+
+async def confirm_ring(ports: Ports, view: ClusterView, peers: Peers, rings: RingKeeper) -> Failure | None:
+    """See `node.store.ClusterAdmin.confirm_ring`."""
+    if not view.serves:
+        return Failure("unavailable", rings.why_not_serving)
+    voters, first = rings.chain.ring.voters, view.version
+    ends_ms = ports.clock.monotonic_ms() + PATIENCE_MS + peers.patience_ms(view.other_numbers)
+    versions = {ports.number: first} if ports.number in voters else {}
+    """Of the voters that have at least this node's ring."""
+    while len(versions) < majority(voters) or view.version < max(versions.values()):
+        asked = [voter for voter in voters if voter not in versions and peers.connected(voter)]
+        if ports.clock.monotonic_ms() > ends_ms or len(versions) + len(asked) < majority(voters):
+            return NO_MAJORITY
+        if len(versions) < majority(voters):
+            usable = list(filter(peers.usable, asked))
+            asked = usable if len(versions) + len(usable) >= majority(voters) else asked
+            found = await answers(peers, asked, StandingAsk, ASK_TIMEOUT_MS)
+            versions |= {voter: one.confirmed[1] for voter, one in found.items() if one.confirmed[1] >= first}
+        ahead = [voter for voter, version in versions.items() if version > view.version]
+        for voter in ahead:
+            rings.ask(voter, versions[voter])
+        if ahead or len(versions) < majority(voters):
+            await pause(ports, ASK_INTERVAL_MS)
+    return None

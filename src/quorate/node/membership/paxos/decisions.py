@@ -1,0 +1,394 @@
+"""Decisions: having the members decide on a newer ring (`node.membership.paxos.proposer`), and voting on others' rings.
+
+`decide` takes a *change*, a function from the present metadata to the wanted ones, and not a ring: if another ring is
+decided meanwhile, the change is made once more upon that one. So of two changes at once both happen, one after the
+other, or the second is refused by its own function with a reason, so there are never two histories.
+
+One change at a time; a second one waits for the first. A ring that this node voted for and never saw decided is
+proposed again after a while by whoever notices first: its proposer may be gone.
+
+Invariants: an attempt's messages leave only after the proposer's own promise is durable; attempts, their time and the
+waits between them are bounded; the outcome is "decided", "refused", or honestly "unknown".
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError, QuorateError, Unavailable
+from quorate.base.node_ports import Ports
+from quorate.base.plain_text import shell_word
+from quorate.base.read_only import Fence
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.ring.metadata import ClusterMetadata, Fate, fate_of, following, of_value
+from quorate.dynamo.ring.view import ClusterView
+from quorate.net.waits import Wait
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.paxos.ledger import Held
+from quorate.node.membership.paxos.proposer import ATTEMPT_TIMEOUT_MS, End, Outcome, Outgoing, Proposer, retry_delay_ms
+from quorate.node.membership.paxos.protocol import (
+    NO_BALLOT,
+    Accept,
+    Announcement,
+    Ballot,
+    Prepare,
+    Refusal,
+    Reply,
+    RingValue,
+)
+from quorate.node.membership.plans.succession import check_succession
+from quorate.node.store import Failure
+
+log = logging.getLogger(__name__)
+
+WAITING_MAX: Final = 64
+"""Changes that wait for another one."""
+UNFINISHED_AFTER_MS: Final = 3_000.0
+"""A vote without a decision for so long: its proposer is taken for gone."""
+CHECK_INTERVAL_MS: Final = 500.0
+ROUND_TRIPS: Final = 2
+"""An attempt has time for so many, beside its time limit."""
+ABSTENTIONS_MAX: Final = 12
+"""Attempts that fail because members do not remember their votes, before that is reported: about ten seconds."""
+
+Change = Callable[[ClusterMetadata], ClusterMetadata]
+"""The present metadata → what shall follow. Raises `CallerError` if that makes no sense (any more)."""
+Decided = Callable[[Failure | None], None]
+
+
+class _Request:
+    """One change on its way."""
+
+    __slots__ = ("attempts", "change", "decided", "done", "highest", "proposed", "sent")
+
+    def __init__(self, change: Change, done: Decided) -> None:
+        self.change = change
+        self.done = done
+        self.attempts = 0
+        self.sent = False
+        """Others were asked to vote for it, so what becomes of it is not in this node's hands alone."""
+        self.highest = NO_BALLOT
+        self.proposed: RingValue | None = None
+        """What was proposed last, and may come to be decided yet."""
+        self.decided = False
+        """`proposed` was decided, by whichever proposer."""
+
+
+class RingDecisions:
+    """Both sides of the consensus, for one node."""
+
+    def __init__(self, ports: Ports, fence: Fence, view: ClusterView, peers: Peers, rings: RingKeeper) -> None:
+        self._ports = ports
+        self._fence = fence
+        self._view = view
+        self._peers = peers
+        self._rings = rings
+        self._chain = rings.chain
+        self._waiting: deque[_Request] = deque()
+        self._current: _Request | None = None
+        self._proposer: Proposer | None = None
+        self._attempt = 0
+        self._unfinished: RingValue | None = None
+        self._unfinished_since_ms = 0.0
+
+    def start(self) -> None:
+        self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._look_for_unfinished)
+
+    # --- proposing ---
+
+    @property
+    def deciding(self) -> bool:
+        """Is this node proposing a ring?"""
+        return self._current is not None
+
+    def decide(self, change: Change, done: Decided) -> None:
+        """Have `change` decided; `done(None)` when the node goes by it, else `done(failure)`."""
+        if len(self._waiting) >= WAITING_MAX:
+            done(Failure("overloaded", "too many ring changes are queued. Try again later", [], 1_000))
+            return
+        self._waiting.append(_Request(change, done))
+        self._next()
+
+    def decided(self, change: Change) -> Wait[Failure | None]:
+        """`decide` for coroutines."""
+        return Wait(lambda resume: self.decide(change, resume))
+
+    def force(self, make: Callable[[ClusterMetadata], ClusterMetadata], done: Decided) -> None:
+        """Put what `make` gives above the present ring without asking anybody (an operator's word)."""
+        try:
+            base = self._chain.ring
+            value = following(base, make(of_value(base)), base.forced + 1)
+            held = self._chain.force(value)
+        except CallerError as error:
+            done(Failure("caller", str(error)))
+            return
+        log.warning("ring version %d is forced by an operator, without a majority", value.version)
+
+        def forced(announcement: Announcement) -> None:
+            self._announce(announcement.ring)
+            done(None)
+
+        self._rings.make_durable(held, forced, lambda: done(self._disk_failure(sent=False)))
+
+    def _next(self) -> None:
+        if self._current is None and self._waiting:
+            self._current = self._waiting.popleft()
+            self._try()
+
+    def _finish(self, failure: Failure | None) -> None:
+        request, self._current, self._proposer = self._current, None, None
+        assert request is not None
+        self._ports.scheduler.call_soon(self._next)
+        request.done(failure)
+
+    def _try(self) -> None:
+        """One more attempt at the current change, upon the ring as it is now."""
+        request = self._current
+        assert request is not None
+        base = self._chain.ring
+        before = of_value(base)
+        fate = fate_of(request.proposed, base, before)
+        if request.decided or fate is Fate.DECIDED:
+            request.decided = True
+            self._keep(request, base)
+            return
+        if fate is Fate.UNKNOWN and request.sent:
+            self._finish(Failure("unknown", "the change was proposed, and many others have been decided since"))
+            return
+        if self._fence.reason and not self._view.serves:
+            self._give_up(base, Failure("unavailable", f"this node is fenced: {self._fence.reason}"))
+            return
+        try:
+            after = request.change(before)
+            check_succession(before, after)
+            request.proposed = following(base, after, base.forced)
+            held = self._chain.begin(request.proposed, request.highest)
+        except CallerError as error:
+            self._give_up(base, Failure("caller", str(error)))
+            return
+        except Unavailable as error:
+            self._give_up(base, Failure("unavailable", str(error)))
+            return
+        attempt = self._timed(request)
+        self._rings.make_durable(
+            held, lambda proposer: self._begun(attempt, proposer), lambda: self._disk_failed(request)
+        )
+
+    def _timed(self, request: _Request) -> int:
+        """Count one more attempt, which ends in time. Returns its number."""
+        request.attempts += 1
+        self._attempt += 1
+        attempt = self._attempt
+        way_ms = self._peers.patience_ms(self._view.other_numbers)
+        self._ports.scheduler.call_later(ATTEMPT_TIMEOUT_MS + ROUND_TRIPS * way_ms, lambda: self._on_timeout(attempt))
+        return attempt
+
+    def _keep(self, request: _Request, ring: RingValue) -> None:
+        """It was decided. It is done when this node goes by it, or by what followed; a slow disk may not hold `ring`,
+        the newest, yet."""
+        assert request.proposed is not None
+        if self._chain.confirmed.position >= request.proposed.position:
+            self._finish(None)
+            return
+        attempt = self._timed(request)
+
+        def kept(_: object) -> None:
+            if attempt == self._attempt and self._current is request:
+                self._finish(None)
+
+        self._rings.make_durable(self._chain.learn(ring), kept, lambda: self._disk_failed(request))
+
+    def _give_up(self, base: RingValue, failure: Failure) -> None:
+        """The change cannot be tried (again) upon `base`. "Not done" is only true if nothing that was proposed for it
+        can have been decided, or come to be: nothing was, or another ring has taken its place."""
+        request = self._current
+        assert request is not None
+        if request.sent and fate_of(request.proposed, base, of_value(base)) is not Fate.PASSED_OVER:
+            text = f"the change was proposed, and may have been decided before this came in its way: {failure.message}"
+            failure = Failure("unknown", text)
+        self._finish(failure)
+
+    def _disk_failed(self, request: _Request) -> None:
+        """The ledger cannot be written any more: this node takes part in no decision until it is restarted."""
+        if self._current is request:
+            self._attempt += 1
+            self._finish(self._disk_failure(request.sent))
+
+    def _disk_failure(self, sent: bool) -> Failure:
+        cause = f"this node could not write down the ring: {self._fence.reason}"
+        if sent:
+            return Failure("unknown", f"{cause}; the others may have decided it: ask another node")
+        return Failure("unavailable", f"{cause}; give the command to another node")
+
+    def _begun(self, attempt: int, proposer: Proposer) -> None:
+        if attempt == self._attempt and self._current is not None:
+            self._proposer = proposer
+            self._send(proposer.start())
+
+    def _send(self, outgoing: list[Outgoing]) -> None:
+        proposer = self._proposer
+        if proposer is not None and proposer.proposing and self._current is not None:
+            self._current.sent = True
+        for member, message in outgoing:
+            if member != self._ports.number:
+                self._ports.transport.send(member, message)
+            elif isinstance(message, Prepare):
+                self._answer(self._chain.on_prepare(member, message), member)
+            else:
+                self._answer(self._chain.on_accept(member, message), member)
+        if proposer is not None and proposer is self._proposer and proposer.outcome is not None:
+            self._ended(proposer.outcome)
+
+    def on_reply(self, member: int, reply: Reply) -> None:
+        """A voter's promise, assent or refusal."""
+        proposer = self._proposer
+        if proposer is not None:
+            self._send(proposer.on_reply(member, reply))
+
+    def _on_timeout(self, attempt: int) -> None:
+        if attempt != self._attempt or self._current is None:
+            return
+        proposer = self._proposer
+        if proposer is None:
+            # The disk has not answered yet. Should it do so before the next attempt, this one would have no time limit.
+            self._attempt += 1
+            self._retry()
+        elif proposer.outcome is None:
+            proposer.on_timeout()
+            self._send([])
+
+    def _ended(self, outcome: Outcome) -> None:
+        request = self._current
+        assert request is not None
+        self._proposer = None
+        self._attempt += 1  # Whatever comes of it later comes too late.
+        ring = outcome.ring
+        if ring is None:
+            if outcome.abstaining and request.attempts >= ABSTENTIONS_MAX and not request.sent:
+                self._finish(self._stuck(outcome.abstaining))
+            else:
+                self._retry(max(outcome.highest, request.highest))
+            return
+        ours = outcome.end is End.DECIDED and ring == request.proposed
+
+        def learned(_: object) -> None:
+            if outcome.end is End.DECIDED:
+                self._announce(ring)
+            if self._current is not request:
+                return
+            if ours:
+                self._finish(None)
+            else:
+                self._retry(soon=True)
+
+        self._rings.make_durable(self._chain.learn(ring), learned, lambda: self._disk_failed(request))
+
+    def _retry(self, highest: Ballot | None = None, soon: bool = False) -> None:
+        """Try once more, above `highest` if that is given, after a while or `soon`; or give up."""
+        request = self._current
+        assert request is not None
+        self._proposer = None
+        if highest is not None:
+            request.highest = highest
+        delay_ms = retry_delay_ms(max(1, request.attempts), self._ports.rng)
+        if delay_ms is None:
+            self._finish(self._undecided(request))
+            return
+
+        def again() -> None:
+            if self._current is request and self._proposer is None:
+                self._try()
+
+        self._ports.scheduler.call_later(0.0 if soon else delay_ms, again)
+
+    def _undecided(self, request: _Request) -> Failure:
+        """After the last attempt."""
+        if request.decided:
+            return Failure("unknown", "the change was decided, and this node's disk does not take it: ask another node")
+        if not request.sent:
+            return Failure("unavailable", "no majority of the members answered in time: nothing was changed")
+        text = "no majority of the members answered in time: the change may or may not be decided yet"
+        return Failure("unknown", text)
+
+    def _stuck(self, abstaining: Sequence[int]) -> Failure:
+        """Too many members have forgotten their votes, and those who could remind them do not answer."""
+        away = [number for number in self._chain.ring.voters if number in self._peers.disconnected]
+        forgetful = self._peers.names(list(abstaining))
+        stores = "its store was" if len(forgetful) == 1 else "their stores were"
+        text = f"{', '.join(forgetful)} cannot vote: {stores} lost, or set back to an earlier state"
+        if away:
+            names = ", ".join(self._peers.names(away))
+            lost = " ".join(f"--lost {shell_word(name)}" for name in self._peers.names(away))
+            text += (
+                f", and what it has voted for may be known to {names} alone. Start {names}; if it is lost for good, run"
+                f" `quorate force {lost}`"
+            )
+        else:
+            one = forgetful[-1]
+            text += (
+                f". Stop {one}, run `quorate force --lost {shell_word(one)}`, and start {one} again, which hands"
+                " over its data and ends. Then add a new node"
+            )
+        return Failure("unavailable", f"nothing was changed: {text}")
+
+    def _announce(self, ring: RingValue) -> None:
+        """Tell everybody who is connected: it costs one message each, a few times a day."""
+        for member in self._view.other_numbers:
+            self._rings.tell(member)
+
+    # --- voting ---
+
+    def on_prepare(self, member: int, message: Prepare) -> None:
+        """Raises `PeerError`."""
+        self._answer(self._chain.on_prepare(member, message), member)
+
+    def on_accept(self, member: int, message: Accept) -> None:
+        """Raises `PeerError`."""
+        self._answer(self._chain.on_accept(member, message), member)
+
+    def _answer(self, held: Held[Reply], member: int) -> None:
+
+        def reply(answer: Reply) -> None:
+            if member == self._ports.number:
+                self.on_reply(member, answer)
+                return
+            if isinstance(answer, Refusal) and answer.ring is not None:
+                answer = replace(answer, ring=self._rings.for_member(member, answer.ring))
+            self._ports.transport.send(member, answer)
+
+        self._rings.make_durable(held, reply)
+
+    # --- what others have left unfinished ---
+
+    def _look_for_unfinished(self) -> None:
+        self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._look_for_unfinished)
+        unfinished = self._chain.unfinished
+        now_ms = self._ports.clock.monotonic_ms()
+        if unfinished is None or unfinished != self._unfinished:
+            self._unfinished, self._unfinished_since_ms = unfinished, now_ms
+            return
+        rank = sorted(self._chain.ring.voters).index(self._ports.number) if self._may_finish() else -1
+        if rank < 0 or now_ms - self._unfinished_since_ms < UNFINISHED_AFTER_MS * (1 + rank):
+            return
+        self._unfinished_since_ms = now_ms
+        log.info("proposing ring version %d again, because its vote was not completed", unfinished.version)
+        try:
+            wanted = of_value(unfinished)
+        except QuorateError as error:
+            log.error("a ring that was voted for cannot be read: %s", error)
+            return
+
+        def finish(present: ClusterMetadata) -> ClusterMetadata:
+            if present.ring.version + 1 != wanted.ring.version:
+                raise CallerError("it was decided meanwhile")
+            return wanted
+
+        self.decide(finish, lambda failure: None)
+
+    def _may_finish(self) -> bool:
+        return self._current is None and self._ports.number in self._chain.ring.voters

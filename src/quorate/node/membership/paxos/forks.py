@@ -1,0 +1,151 @@
+"""Forks: two decided rings of one version, and how they become one again.
+
+The members decide twice on a version only if one of them has forgotten its vote, and no member in reach can know: a
+machine was set back to a snapshot, the member that saw its later votes is down, and the other one had left within two
+minutes after the snapshot (`node.peers.incarnations`). Or operators have forced two rings.
+
+Each ring names those before it. So a fork is noticed by a node that adopts a ring which does not name its own, and by
+two nodes that connect and have different rings of one version. They then apply what the other ring says of buckets, as
+far as their own says nothing else. Changes that contradict each other, or that are about members, are reported.
+
+A fork in which the two rings have different voters is left to operators: each side would decide for itself, for ever.
+
+Rejected: merging two rings outside of the consensus (a third one could be decided meanwhile).
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from msgspec.structs import asdict, replace
+
+from quorate.base.errors import CallerError
+from quorate.base.node_ports import Ports
+from quorate.dynamo.ring.buckets import DEFAULTS, NOTHING_SET, BucketTable
+from quorate.dynamo.ring.metadata import ClusterMetadata, of_value
+from quorate.dynamo.ring.view import ClusterView
+from quorate.net.waits import Wait, pause, run
+from quorate.node.buckets.bucket_changes import BucketChanges
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.paxos.decisions import Change, RingDecisions
+from quorate.node.membership.paxos.protocol import RingValue
+from quorate.node.store import Admin, Failure
+
+log = logging.getLogger(__name__)
+
+FORKS_MAX: Final = 4
+"""Rings that wait to be settled."""
+RETRY_MS: Final = 2_000.0
+TRIES_MAX: Final = 100
+USERS_SHOWN_MAX: Final = 16
+
+
+class RingForks:
+    """What this node does about forks."""
+
+    def __init__(
+        self, ports: Ports, view: ClusterView, rings: RingKeeper, decisions: RingDecisions, buckets: BucketChanges
+    ) -> None:
+        self._ports = ports
+        self._view = view
+        self._rings = rings
+        self._decisions = decisions
+        self._buckets = buckets
+        self._waiting: list[RingValue] = []
+
+    def keep_both(self, other: RingValue) -> None:
+        """`other` was decided, and is not in the history of this node's ring. Raises `PeerError`."""
+        present = self._rings.chain.confirmed
+        of_value(other)
+        if other.voters != present.voters:
+            log.error("Conflicting forced rings at version %d. Run `quorate force` again", other.version)
+            return
+        if len(self._waiting) >= FORKS_MAX or other in self._waiting:
+            return
+        self._waiting.append(other)
+        if len(self._waiting) == 1:
+            run(self._keep_both(), lambda _: None)
+
+    async def _keep_both(self) -> None:
+        while self._waiting:
+            other = self._waiting[0]
+            log.warning("ring version %d was decided twice: the changes of both are kept", other.version)
+            for _ in range(TRIES_MAX):
+                if self._view.serves and await self._merged(other):
+                    break
+                await pause(self._ports, RETRY_MS)
+            del self._waiting[0]
+
+    async def _merged(self, other: RingValue) -> bool:
+        """Are the changes of `other` in this node's ring now?"""
+        rings, view = self._rings, self._view
+        if rings.chain.confirmed.position <= other.position:
+            # One more version, whatever it says, makes one ring of the two.
+            failure = await self._decisions.decided(_next_after(other))
+            if failure is not None and rings.chain.confirmed.position <= other.position:
+                return False
+        theirs = of_value(other)
+        for bucket, changes in lost_settings(view.metadata.buckets, theirs.buckets).items():
+            reply = await self._set(bucket, changes)
+            if isinstance(reply, Failure) and reply.kind != "caller":
+                return False
+            if isinstance(reply, Failure):
+                words = " ".join(f"{name}={text}" for name, text in changes.items())
+                log.error("%s of bucket '%s' is lost: %s", words, bucket.decode(errors="replace"), reply.message)
+        if not await self._keep_bucket_generations(theirs):
+            return False
+        lost_users = [name for name, user in theirs.users.items() if view.metadata.users.get(name) != user]
+        if lost_users:
+            names = ", ".join(lost_users[:USERS_SHOWN_MAX])
+            log.error("changes of these users were decided twice, and one of each is lost: %s. Check them", names)
+        if theirs.indexes != view.metadata.indexes:
+            log.error("a change of indexes was decided twice, and one may be lost. Check `quorate index list`")
+        if theirs.ring.members != view.ring.members:
+            log.error("another change of members was decided as ring version %d, and is lost: repeat it", other.version)
+        return True
+
+    async def _keep_bucket_generations(self, theirs: ClusterMetadata) -> bool:
+        """Nodes may have removed what the other ring has dropped, and hold writes in what it has made live."""
+
+        def merged(present: ClusterMetadata) -> ClusterMetadata:
+            ring = replace(present.ring, version=present.ring.version + 1)
+            table = present.bucket_generations.merged(theirs.bucket_generations, ring.version)
+            return replace(present, ring=ring, used_bucket_generations=table)
+
+        present = self._view.metadata
+        try:
+            if merged(present).bucket_generations is present.bucket_generations:
+                return True
+        except CallerError as error:
+            log.error("buckets that the other decision has deleted or replaced are unchanged: %s", error)
+            return True
+        return await self._decisions.decided(merged) is None
+
+    def _set(self, bucket: bytes, changes: dict[str, str]) -> Wait[Admin | Failure]:
+        return Wait(lambda resume: self._buckets.set(bucket, changes, resume))
+
+
+def lost_settings(present: BucketTable, other: BucketTable) -> dict[bytes, dict[str, str]]:
+    """What `other` sets, and `present` does not: bucket → property → its text. Contradictions are reported."""
+    lost: dict[bytes, dict[str, str]] = {}
+    for bucket, settings in {DEFAULTS: other.defaults, **other.buckets}.items():
+        ours = asdict(present.defaults if bucket == DEFAULTS else present.buckets.get(bucket, NOTHING_SET))
+        for name, value in asdict(settings).items():
+            if value is None or value == ours[name]:
+                continue
+            if ours[name] is None:
+                lost.setdefault(bucket, {})[name] = str(value).lower()
+            else:
+                said = f"{name}={ours[name]} of bucket '{bucket.decode(errors='replace')}'"
+                log.warning("%s stays; the other decision was %s=%s", said, name, value)
+    return lost
+
+
+def _next_after(other: RingValue) -> Change:
+    def change(present: ClusterMetadata) -> ClusterMetadata:
+        if present.ring.version > other.version:
+            raise CallerError("the fork has ended")
+        return replace(present, ring=replace(present.ring, version=present.ring.version + 1))
+
+    return change

@@ -1,0 +1,111 @@
+"""Which buckets lose data when members are given up, by `force` or with `--stopped`."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Final, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
+from quorate.dynamo.ring.joint import JointPlacements
+from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.dynamo.ring.regions import members_by_region, region_of, regions_of
+from quorate.dynamo.ring.transition import Side
+from quorate.node.membership.plans.advance import Quorum
+
+Extent = Literal["all", "partitions", "last_writes"]
+_SENTENCES: Final[dict[Extent, str]] = {
+    "all": "all data is lost in {}. Restore it from a backup before clients use it again",
+    "partitions": "some partitions have no copy left in {}. Restore them from a backup",
+    "last_writes": "the last acknowledged writes may be lost in {}",
+}
+
+
+class Loss(msgspec.Struct, frozen=True):
+    """What one bucket loses, or (`bucket` null) all buckets that have no properties of their own."""
+
+    bucket: str | None
+    loses: Extent
+    """`all`: every key; `partitions`: the keys of some partitions; `last_writes`: perhaps its latest writes."""
+
+
+def losses(metadata: ClusterMetadata, side: Side, stopped: Collection[int]) -> list[Loss]:
+    """What is lost if the members `stopped` of `side` never return."""
+    return [Loss(_shown(name), extent) for name, extent in extents(metadata, side, stopped).items()]
+
+
+def extents(metadata: ClusterMetadata, side: Side, stopped: Collection[int]) -> dict[bytes, Extent]:
+    """The same by bucket, or `DEFAULTS`."""
+    if not stopped:
+        return {}
+    ring = replace(metadata.ring, members=side.members, owners=side.owners, further=side.further, transition=None)
+    steady = replace(metadata, ring=ring, former=None)
+    views = [JointPlacements(ring, region) for region in regions_of(ring)]
+    properties = steady.buckets.all_properties()
+    known: dict[tuple[Quorum, bool, bool], Extent | None] = {}
+    found = {}
+    for name, quorum in steady.quorums().items():
+        kind = quorum, properties[name].strict, properties[name].every_region is True
+        if kind not in known:
+            known[kind] = _extent(views, quorum, properties[name], frozenset(stopped))
+        if extent := known[kind]:
+            found[name] = extent
+    return found
+
+
+def loss_warnings(found: Sequence[Loss]) -> list[str]:
+    """A sentence for each extent of loss, with the names of all its buckets."""
+    names: dict[Extent, list[str]] = {}
+    for loss in found:
+        names.setdefault(loss.loses, []).append(_named(loss.bucket))
+    return [sentence.format(", ".join(names[extent])) for extent, sentence in _SENTENCES.items() if extent in names]
+
+
+def displacement_warnings(buckets: BucketTable, before: Side, after: Side) -> list[str]:
+    """A sentence for each bucket that loses the last of the regions to which it is confined."""
+    had, has = ({member.region for member in side.members} for side in (before, after))
+    return [
+        f"{listed([name])}: no node remains in"
+        f" regions={properties.regions}, so new writes will be stored in other regions. If that is not allowed, stop"
+        " the clients until you have rebuilt the region"
+        for name, properties in buckets.all_properties().items()
+        if had.intersection(properties.region_names) and has.isdisjoint(properties.region_names)
+    ]
+
+
+def listed(names: Sequence[bytes]) -> str:
+    """These buckets, or `DEFAULTS`, in a message."""
+    return ", ".join(_named(_shown(name)) for name in names)
+
+
+def _shown(name: bytes) -> str | None:
+    return None if name == DEFAULTS else name.decode(errors="backslashreplace")
+
+
+def _named(bucket: str | None) -> str:
+    return "buckets with the defaults" if bucket is None else f"bucket '{bucket}'"
+
+
+def _extent(
+    views: Sequence[JointPlacements], quorum: Quorum, properties: BucketProperties, stopped: frozenset[int]
+) -> Extent | None:
+    """`views`: the placements as each region sees them."""
+    partitions = range(views[0].ring.partitions)
+    emptied = [stopped.issuperset(views[0].of(partition, quorum.scheme).keepers) for partition in partitions]
+    if any(emptied):
+        return "all" if all(emptied) else "partitions"
+    exposed = [_may_lose_writes(view, quorum, properties.strict, stopped) for view in views]
+    return "last_writes" if (all(exposed) if properties.every_region else any(exposed)) else None
+
+
+def _may_lose_writes(view: JointPlacements, quorum: Quorum, strict: bool, stopped: frozenset[int]) -> bool:
+    """Could `stopped` alone have acknowledged a write for the clients of this view's region?"""
+    ring, scheme = view.ring, quorum.scheme
+    if strict:
+        groups = [view.of(partition, scheme).replicas for partition in range(ring.partitions)]
+    else:  # Any member of the region can be a fallback.
+        members = members_by_region(ring.members)[region_of(ring, view.of(0, scheme).replicas[0])]
+        groups = [tuple(member.number for member in members)]
+    return any(len(stopped.intersection(group)) >= min(quorum.w, len(group)) for group in groups)

@@ -1,0 +1,65 @@
+"""Which command removes members that are lost for good, as errors, `quorate status` and the dashboard advise.
+
+- `leave --stopped` is refused if too few nodes or hosts for n would remain.
+- `leave --stopped` and `replace --stopped` give up one member, or all workers of a host, and wait for all others that
+  they need. With a second one lost they would wait for ever. They also need a majority.
+- `force` always works, if it names all that are lost.
+- Lowering n does not help: that change waits for the lost member.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from quorate.base.plain_text import shell_word
+from quorate.dynamo.ring.regions import members_by_region
+from quorate.dynamo.ring.ring import Member
+from quorate.node.membership.workers import by_host
+
+
+def removal(members: Sequence[Member], lost: Collection[int], counts: Sequence[int], may_plan: bool = True) -> str:
+    """The command for removing all of `lost`, or a choice of two. `counts`: every n in use. `may_plan`: can the others
+    begin a plan?"""
+    regions = members_by_region(members)
+    gone = [region for region, found in regions.items() if all(member.number in lost for member in found)]
+    if may_plan and len(regions) > len(gone) == 1 and len(regions[gone[0]]) == len(lost):
+        return f"`quorate leave --region {shell_word(gone[0])} --stopped`"
+    names = common_names(members, lost)
+    force = f"`quorate force {' '.join(f'--lost {shell_word(name)}' for name in names)}`"
+    if len(names) != 1 or not may_plan:
+        return force
+    replace = f"`quorate replace {shell_word(names[0])} --by NEW --stopped`"
+    if shortage(members, [member for member in members if member.number not in lost], counts):
+        return f"{replace}, or {force} if you have no new node"
+    return f"{replace} or `quorate leave {shell_word(names[0])} --stopped`"
+
+
+def common_names(members: Sequence[Member], lost: Collection[int]) -> list[str]:
+    """What to call the members `lost` in commands: by the name of their host if all its workers are."""
+    names: list[str] = []
+    for name, workers in by_host(members, lambda member: (member.name, member.host)):
+        gone = [member.name for member in workers if member.number in lost]
+        names += [name] if len(gone) == len(workers) else gone
+    return names
+
+
+def shortage(before: Sequence[Member], after: Sequence[Member], counts: Sequence[int]) -> str:
+    """Why the members `after` are too few for an n of `counts` for which those `before` were not; empty if they are
+    enough. Each region counts by itself. One that goes as a whole is no matter: the others have all that it has."""
+    regions, left = members_by_region(before), members_by_region(after)
+    several = len({**regions, **left}) > 1
+    for region, members in regions.items():
+        if region in left or not left:
+            short = _shortage(members, left.get(region, []), counts)
+            if short:
+                return f"{short} in {region or 'the region without a name'}" if several else short
+    return ""
+
+
+def _shortage(before: Sequence[Member], after: Sequence[Member], counts: Sequence[int]) -> str:
+    hosts_before, hosts_after = (len({member.host for member in members}) for members in (before, after))
+    for n in counts:
+        for what, had, left in (("nodes", len(before), len(after)), ("hosts", hosts_before, hosts_after)):
+            if min(n, left) < min(n, had):
+                return f"n={n} needs {n} {what}, and only {left} would remain"
+    return ""

@@ -1,0 +1,124 @@
+"""Obstacles: which members a plan waits for that do not answer, and what an operator can do about each.
+
+A plan copes with members that are down, as far as the rules of `node.membership.plans.advance` allow. What it cannot do
+without is said at once, in the reply to the command that began it, and again wherever the plan is shown.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.node_ports import Ports
+from quorate.base.plain_text import shell_word
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.ring.joint import JointPlacements
+from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.dynamo.ring.transition import Stage
+from quorate.dynamo.ring.view import ClusterView
+from quorate.net.waits import pause
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.paxos.protocol import majority
+from quorate.node.membership.plans.advance import held_up_by
+from quorate.node.membership.plans.lost import removal
+from quorate.node.store import Failure, MembershipChange
+
+CONNECTING_MS: Final = 1_000.0
+"""After a start, members that run are connected within this time."""
+LOOK_INTERVAL_MS: Final = 50.0
+
+
+async def no_majority(ports: Ports, peers: Peers, rings: RingKeeper) -> Failure | None:
+    """Why the members cannot decide on anything now; None if enough of them are connected, or are in a moment."""
+    ends_ms = ports.clock.monotonic_ms() + CONNECTING_MS
+    while True:
+        voters = rings.chain.ring.voters
+        away = [number for number in voters if number != ports.number and not peers.connected(number)]
+        if len(voters) - len(away) >= majority(voters):
+            return None
+        if ports.clock.monotonic_ms() >= ends_ms:
+            text = _way_out(peers, away, "so there is no majority")
+            return Failure("unavailable", f"nothing was changed. {_list(peers, away)}: not answering, {text}")
+        await pause(ports, LOOK_INTERVAL_MS)
+
+
+def blocked_by(
+    view: ClusterView, peers: Peers, rings: RingKeeper, leavers_away: Collection[int], newcomers_are_late: bool
+) -> list[str]:
+    """Who is missing for the plan under way, and the way out, in a sentence for each kind of members."""
+    transition = view.ring.transition
+    if transition is None:
+        return []
+    found = []
+    down = [number for number in view.other_numbers if not peers.usable(number)]
+    voters = rings.chain.ring.voters
+    silent = [number for number in voters if number in down]
+    if len(voters) - len(silent) < majority(voters):
+        text = "so there is no majority to decide the next stage"
+        return [f"{_list(peers, silent)}: not answering, {_way_out(peers, silent, text)}"]
+    needed = held_up_by(view.joint, down, view.quorums)
+    newcomers = [number for number in needed if number in transition.joining]
+    if newcomers and newcomers_are_late:
+        text = "has to be filled first. Start it, or take the plan back with `quorate abort`"
+        if view.joint.connecting:
+            text = "has to connect first. Start it; if it does not connect within a minute, the plan is taken back"
+        found.append(f"{_list(peers, newcomers)}: not answering, and {text}")
+    holders = [number for number in needed if number not in newcomers]
+    if holders:
+        way_out = removal_of(view, [*holders, *transition.stopped], may_plan=transition.reads_before)
+        if transition.reads_before:
+            way_out = f"`quorate abort`, and then {way_out}"
+        them, are = ("them", "they are") if len(holders) > 1 else ("it", "it is")
+        found.append(
+            f"{_list(peers, holders)}: not answering, and the plan waits for {them}. Start {them}. If {are} lost for"
+            f" good, run {way_out}"
+        )
+    patience = [number for number in leavers_away if number not in holders]
+    if patience:
+        found.append(
+            f"{_list(peers, patience)}: not answering. The plan gives it a minute to hand over what it holds, and then "
+            "goes on; if it comes back later, it hands that over then"
+        )
+    return found
+
+
+def obstructs(view: ClusterView, peers: Peers, begun: ClusterMetadata, change: MembershipChange) -> list[str]:
+    """Why a plan that begins with `begun` could not end as things are, and what to do first.
+
+    It is not worth beginning: it would have to be taken back, and a newcomer cannot join a second time.
+    """
+    down = [number for number in view.other_numbers if not peers.usable(number)]
+    transition = begun.ring.transition
+    if transition is None or not down:
+        return []
+    copying = replace(begun.ring, transition=replace(transition, stage=Stage.READ_OLD))
+    quorums = list(dict.fromkeys(begun.quorums().values()))
+    needed = held_up_by(JointPlacements(copying), down, quorums)
+    if not needed:
+        return []
+    leaves = not change.stopped and all(number in transition.leaving for number in needed)
+    way_out = "add --stopped to give up what only it has" if leaves else f"run {removal_of(view, down)}"
+    them, are = ("them", "they are") if len(needed) > 1 else ("it", "it is")
+    return [
+        f"{_list(peers, needed)}: not answering, and this change needs data from {them}. Start {them} first. If {are}"
+        f" lost for good, {way_out}"
+    ]
+
+
+def removal_of(view: ClusterView, lost: Collection[int], may_plan: bool = True) -> str:
+    """See `removal`. If a plan is under way that can be taken back, this is what to do afterwards."""
+    before = view.joint.reads_before
+    members = view.read_ring.members if before else view.ring.members
+    return removal(members, lost, [quorum.before.n if before else quorum.n for quorum in view.quorums], may_plan)
+
+
+def _way_out(peers: Peers, away: list[int], text: str) -> str:
+    lost = " ".join(f"--lost {shell_word(name)}" for name in peers.names(away))
+    them = "enough of them; if they are" if len(away) > 1 else "it; if it is"
+    return f"{text}. Start {them} lost for good, run `quorate force {lost}`"
+
+
+def _list(peers: Peers, numbers: Collection[int]) -> str:
+    return ", ".join(peers.names(list(numbers)))

@@ -1,0 +1,379 @@
+"""Plans: what a join, a leave, a replacement or another weight would do to the ring, before anybody decides it.
+
+A plan is worked out from one version of the ring and holds for no other: `start` refuses it if the ring has changed in
+between. Equal rings and equal requests give equal plans on every member, id included, so one that was shown by a node
+can be committed at another.
+
+What is checked here, once for all that comes after: the ring after it is balanced and puts no two replicas on a host
+if it can (`placement.py`); it is not short of members or hosts where the ring before was not; nobody
+comes back that was removed; and the tokens that move are the fewest possible plus 5%.
+
+A plan may be about several members, so that a host with all its workers (`workers.py`) comes, goes or is replaced at
+once: what it holds is copied once, and not first to a sibling that goes next. The proof in `advance.py` counts
+newcomers by partitions and does not care how many a plan has.
+
+Rejected: to start a plan that makes replicas fewer than a bucket's n. The proof in `advance.py` needs as many after as
+before, and an operator who means it can lower the bucket's n first.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Literal
+
+import msgspec
+
+from quorate.base.errors import CallerError
+from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, REPLICAS_MAX
+from quorate.dynamo.ring.claim import EXTRA_MOVES_PER_CENT, claim_regions
+from quorate.dynamo.ring.joint import JointPlacements, Scheme, counts_of, is_copied
+from quorate.dynamo.ring.placement import check_members, check_ring
+from quorate.dynamo.ring.regions import in_region, members_by_region, owners_by_region, tokens_by_member
+from quorate.dynamo.ring.ring import Member, Ring
+from quorate.dynamo.ring.transition import Side, StagedRing, begin, check_steady, forced, side_of, steady_ring
+from quorate.node.membership.plans.advance import Quorum
+from quorate.node.membership.plans.lost import removal, shortage
+
+Kind = Literal["join", "leave", "replace", "weight", "relocate", "force"]
+PLAN_ID_DIGITS = 16
+
+
+class Move(msgspec.Struct, frozen=True, array_like=True):
+    """One partition that gets another owner; members by their numbers."""
+
+    partition: int
+    source: int
+    target: int
+
+
+class Share(msgspec.Struct, frozen=True):
+    """What one member owns and holds, before and after."""
+
+    number: int
+    owned_before: int
+    owned_after: int
+    copies: dict[Scheme, tuple[int, int]]
+    """For each scheme in use: (partitions that it replicates before, after)."""
+
+
+class Plan(msgspec.Struct, frozen=True):
+    """A change of the ring that can be started. `copied` tells what it costs: multiply by a partition's bytes."""
+
+    id: str
+    kind: Kind
+    version: int
+    """Of the ring that it is made for."""
+    after: Side
+    stopped: list[int]
+    moves: list[Move]
+    fewest_moves: int
+    """How many tokens would have to move at least."""
+    copied: dict[Scheme, int]
+    """For each scheme in use: partition copies that are made, that is (partition, new replica) pairs."""
+    shares: list[Share]
+    warnings: list[str]
+    """What the operator should know before saying yes."""
+
+    def flows(self) -> dict[tuple[int, int], int]:
+        """(from, to) → how many tokens go from one member to the other, in the order of their numbers."""
+        counted = Counter((move.source, move.target) for move in self.moves)
+        return {flow: counted[flow] for flow in sorted(counted)}
+
+
+def plan_join(ring: StagedRing, joiners: Sequence[Member], quorums: Sequence[Quorum]) -> Plan:
+    """`joiners` become members. Their numbers must be new: above `ring.last_number`. Raises `CallerError`."""
+    check_steady(ring)
+    _check_newcomers(ring, joiners)
+    return _plan(ring, "join", [*ring.members, *joiners], quorums, [])
+
+
+def plan_leave(ring: StagedRing, numbers: Sequence[int], quorums: Sequence[Quorum], stopped: bool = False) -> Plan:
+    """These members go. `stopped`: they are gone already and will not come back. Raises `CallerError`."""
+    check_steady(ring)
+    leavers = _members(ring, numbers)
+    staying = [member for member in ring.members if member not in leavers]
+    if not staying:
+        if len(leavers) > 1:
+            raise CallerError("these are all members that there are; a cluster cannot be left empty")
+        raise CallerError(f"'{leavers[0].name}' is the only member; a cluster cannot be left empty")
+    return _plan(ring, "leave", staying, quorums, list(numbers) if stopped else [])
+
+
+def plan_replace(
+    ring: StagedRing,
+    numbers: Sequence[int],
+    newcomers: Sequence[Member],
+    quorums: Sequence[Quorum],
+    stopped: bool = False,
+) -> Plan:
+    """`newcomers` take the place, and if they weigh as much together the tokens, of these members.
+
+    `stopped`: those have stopped for good, and what only they hold is given up. Raises `CallerError`.
+    """
+    check_steady(ring)
+    places = {member.number: index for index, member in enumerate(_members(ring, numbers))}
+    _check_newcomers(ring, newcomers)
+    members: list[Member] = []
+    for member in ring.members:
+        if member.number not in places:
+            members.append(member)
+        elif places[member.number] < len(newcomers):
+            members.append(newcomers[places[member.number]])
+    members += newcomers[len(places) :]
+    return _plan(ring, "replace", members, quorums, list(numbers) if stopped else [])
+
+
+def plan_weight(ring: StagedRing, numbers: Sequence[int], weight: int, quorums: Sequence[Quorum]) -> Plan:
+    """Each of these members shall carry `weight` times as much as a member of weight 1. Raises `CallerError`."""
+    check_steady(ring)
+    changed = _members(ring, numbers)
+    members = [
+        msgspec.structs.replace(member, weight=weight) if member in changed else member for member in ring.members
+    ]
+    return _plan(ring, "weight", members, quorums, [])
+
+
+def plan_relocate(ring: StagedRing, numbers: Sequence[int], host: str, zone: str, quorums: Sequence[Quorum]) -> Plan:
+    """These members are on this host and in this zone now; an empty text leaves the label as it is. Replicas of a key
+    are on different hosts and zones, so some of them move. Raises `CallerError`."""
+    check_steady(ring)
+    changed = _members(ring, numbers)
+    members = [
+        msgspec.structs.replace(member, host=host or member.host, zone=zone or member.zone)
+        if member in changed
+        else member
+        for member in ring.members
+    ]
+    if members == ring.members:
+        raise CallerError("the ring has this host and this zone already")
+    if max(len(host), len(zone)) > MEMBER_TEXT_CHARACTERS_MAX or not (host + zone).isprintable():
+        raise CallerError(f"a host and a zone have at most {MEMBER_TEXT_CHARACTERS_MAX} printable characters")
+    return _plan(ring, "relocate", members, quorums, [])
+
+
+def plan_rename(ring: StagedRing, region: str, name: str, quorums: Sequence[Quorum]) -> Plan:
+    """Call a region by another name, or by one at all: no data moves. Raises `CallerError`."""
+    check_steady(ring)
+    known = members_by_region(ring.members)
+    if region not in known and not region:
+        raise CallerError(f"all nodes have a region already, and keep it: {', '.join(known)}")
+    if region not in known:
+        raise CallerError(f"no region is called '{region}'; there are: {', '.join(filter(None, known)) or 'none'}")
+    if not name or len(name) > MEMBER_TEXT_CHARACTERS_MAX or not name.isprintable() or "," in name:
+        raise CallerError(f"a region's name has 1 to {MEMBER_TEXT_CHARACTERS_MAX} printable characters, and no comma")
+    if name in known:
+        raise CallerError(f"a region is called '{name}' already")
+    members = [msgspec.structs.replace(one, region=name) if one.region == region else one for one in ring.members]
+    return _plan(ring, "relocate", members, quorums, [])
+
+
+def plan_force(ring: StagedRing, lost: Sequence[int], quorums: Sequence[Quorum]) -> tuple[StagedRing, list[str]]:
+    """(the ring to be forced, what is lost with it): the members `lost` are gone for good, and a majority with them.
+
+    A plan under way ends with the side that is read; whom it names as stopped counts as lost. Then, at a version far
+    above, READ_OLD of a plan to the survivors begins. Fewer replicas than n do not keep it from that: there is no
+    better choice. Raises `CallerError` if `lost` are no members, or nobody would be left.
+    """
+    if not lost:
+        raise CallerError("name the members that are lost for good")
+    known = {member.number: True for member in ring.members}
+    if any(number not in known for number in lost):
+        raise CallerError(f"no member has the number {next(number for number in lost if number not in known)}")
+    steady, given_up = ring, list(lost)
+    if ring.transition is not None:
+        given_up += ring.transition.stopped
+        read = ring.transition.before if ring.transition.reads_before else ring.transition.after
+        # Its version is not one of the chain: `forced` counts from the ring that is known.
+        owing = [*ring.transition.leaving, *ring.transition.joining]
+        steady = msgspec.structs.replace(steady_ring(ring, read, owing), version=ring.version)
+    survivors = [member for member in steady.members if member.number not in given_up]
+    if not survivors:
+        raise CallerError("all members would be lost: name only those that will never come back")
+    counts = sorted({quorum.n for quorum in quorums})
+    after = claim_regions(side_of(steady), survivors, ring.partitions, counts[-1])
+    stopped = sorted(member.number for member in steady.members if member.number in given_up)
+    joint = forced(steady, _plan_id(ring, "force", after, stopped), after, stopped)
+    return joint, _warnings(JointPlacements(joint), joint, counts, stopped)
+
+
+def start(ring: StagedRing, plan: Plan, staged: bool = False) -> StagedRing:
+    """The version that begins `plan`: READ_OLD, or the finished ring if nobody's replicas change, unless it must be
+    `staged` for another reason.
+
+    Raises `CallerError` if the ring is not the one that the plan was made for.
+    """
+    check_steady(ring)
+    if ring.version != plan.version:
+        raise CallerError(
+            f"plan {plan.id} was made for ring version {plan.version}, and it is {ring.version} now: plan again"
+        )
+    joint = begin(ring, plan.id, plan.after, plan.stopped)
+    # For every n that a bucket may ever have: this must not depend on what buckets one node knows.
+    placements = JointPlacements(joint)
+    if staged or any(placements.changes(n) for n in range(1, min(REPLICAS_MAX, len(joint.members)) + 1)):
+        return joint
+    return msgspec.structs.replace(steady_ring(ring, plan.after), last_number=joint.last_number)
+
+
+def _plan(ring: StagedRing, kind: Kind, members: list[Member], quorums: Sequence[Quorum], stopped: list[int]) -> Plan:
+    counts = sorted({quorum.n for quorum in quorums})
+    assert counts, "a cluster has default properties, so some n is in use"
+    check_members(members)
+    _check_room(ring, members, counts, stopped)
+    after = claim_regions(side_of(ring), members, ring.partitions, counts[-1])
+    moves: list[Move] = []
+    fewest = 0
+    for region, found in members_by_region(members).items():
+        owned = in_region(Ring(ring.cluster_id, ring.version + 1, members, after.owners, after.further), region)
+        for n in counts:
+            check_ring(owned, n)
+        moved, least = _moves(owners_by_region(ring).get(region, []), owned.owners, found)
+        moves += moved
+        fewest += least
+    joint = begin(ring, "", after, stopped)
+    placements = JointPlacements(joint)
+    schemes = list(dict.fromkeys(quorum.scheme for quorum in quorums))
+    copied = {
+        scheme: sum(
+            count * sum(number not in before for number in new)
+            for (before, new), count in placements.changes(scheme).items()
+        )
+        for scheme in schemes
+    }
+    return Plan(
+        _plan_id(ring, kind, after, stopped),
+        kind,
+        ring.version,
+        after,
+        stopped,
+        moves,
+        fewest,
+        copied,
+        _shares(placements, joint, schemes),
+        _warnings(placements, joint, schemes, stopped),
+    )
+
+
+def _moves(before: list[int], after: list[int], members: Sequence[Member]) -> tuple[list[Move], int]:
+    """(the tokens that move in one region, how many would have to at least)"""
+    if not before:
+        return [], 0  # The region is new.
+    both = enumerate(zip(before, after, strict=True))
+    moves = [Move(partition, old, new) for partition, (old, new) in both if old != new]
+    fewest = fewest_moves(Counter(before), members, len(before))
+    assert len(moves) * 100 <= fewest * (100 + EXTRA_MOVES_PER_CENT), "claim moves too much"
+    return moves, fewest
+
+
+def fewest_moves(held: Mapping[int, int], members: Sequence[Member], partitions: int) -> int:
+    """The tokens that must move at least until every member has its fair share, rounded up or down.
+
+    `held`: member → the tokens that it owns now, also of those that go.
+    """
+    total = sum(member.weight for member in members)
+    least = {member.number: partitions * member.weight // total for member in members}
+    most = {member.number: -(-partitions * member.weight // total) for member in members}
+    given = sum(max(0, count - most.get(number, 0)) for number, count in held.items())
+    taken = sum(max(0, count - held.get(number, 0)) for number, count in least.items())
+    return max(given, taken)
+
+
+def _members(ring: StagedRing, numbers: Sequence[int]) -> list[Member]:
+    """Those with these numbers, of which there is at least one."""
+    assert numbers, "a plan is about somebody"
+    found = []
+    for number in numbers:
+        try:
+            found.append(ring.member(number))
+        except KeyError:
+            raise CallerError(f"no member has the number {number}") from None
+    return found
+
+
+def _check_newcomers(ring: StagedRing, newcomers: Sequence[Member]) -> None:
+    assert newcomers, "a plan is about somebody"
+    for newcomer in newcomers:
+        _check_newcomer(ring, newcomer)
+
+
+def _check_newcomer(ring: StagedRing, newcomer: Member) -> None:
+    """Raise `CallerError` unless it was never a member before. Names, hosts and weights are checked with the ring."""
+    if any(gone.id == newcomer.id for gone in ring.departed):
+        raise CallerError(
+            f"'{newcomer.name}' ({newcomer.id}) was removed from this cluster and cannot come back:"
+            " give it an empty data directory, and it will join as a new member"
+        )
+    if any(member.id == newcomer.id for member in ring.members):
+        raise CallerError(f"'{newcomer.name}' ({newcomer.id}) is a member already")
+    if newcomer.number <= ring.last_number:
+        raise CallerError(f"numbers are never used twice: the next free one is {ring.last_number + 1}")
+    if any(member.name == newcomer.name for member in ring.members):
+        raise CallerError(f"a member called '{newcomer.name}' exists; give the new one another name")
+    if not newcomer.region and all(member.region for member in ring.members):
+        known = ", ".join(members_by_region(ring.members))
+        raise CallerError(
+            f"'{newcomer.name}' was started without a region, and all members have one. Start it again with --region"
+            f" (there are: {known})"
+        )
+
+
+def _check_room(ring: StagedRing, members: Sequence[Member], counts: Sequence[int], stopped: Sequence[int]) -> None:
+    """Raise `CallerError` if replicas would become fewer, or share a host, that are not and do not now."""
+    short = shortage(ring.members, members, counts)
+    if not short:
+        return
+    numbers = {member.number: True for member in members}
+    if any(number > ring.last_number for number in numbers):
+        raise CallerError(f"{short}. Add one first, or choose another new node")
+    leavers = [one.number for one in ring.members if one.number not in numbers]
+    if not leavers:
+        raise CallerError(f"{short}. Choose another host")
+    way_out = removal(ring.members, leavers, counts)
+    if stopped:
+        raise CallerError(f"{short}. Run {way_out}")
+    raise CallerError(
+        f"{short}. Add one first, or lower n with `quorate bucket set` while all nodes are up. If the node is lost for"
+        f" good, run {way_out}"
+    )
+
+
+def _plan_id(ring: StagedRing, kind: Kind, after: Side, stopped: Sequence[int]) -> str:
+    planned = msgspec.msgpack.encode([ring.cluster_id, ring.version, kind, after, list(stopped)])
+    return hashlib.sha256(planned).hexdigest()[:PLAN_ID_DIGITS]
+
+
+def _shares(placements: JointPlacements, joint: StagedRing, schemes: Sequence[Scheme]) -> list[Share]:
+    """Every member's part, those of the ring before first."""
+    transition = joint.transition
+    assert transition is not None
+    owned = [tokens_by_member(side) for side in (transition.before, transition.after)]
+    copies = {scheme: placements.copies(scheme) for scheme in schemes}
+    return [
+        Share(
+            member.number,
+            owned[0][member.number],
+            owned[1][member.number],
+            {scheme: (before[member.number], after[member.number]) for scheme, (before, after) in copies.items()},
+        )
+        for member in joint.members
+    ]
+
+
+def _warnings(
+    placements: JointPlacements, joint: StagedRing, schemes: Sequence[Scheme], stopped: Sequence[int]
+) -> list[str]:
+    """What is lost, for certain, with those that have stopped."""
+    found = []
+    for scheme in schemes:
+        if is_copied(scheme):
+            continue  # Other regions have copies: `losses.py` reports these buckets.
+        orphaned = sum(
+            count for (before, _), count in placements.changes(scheme).items() if all(one in stopped for one in before)
+        )
+        if orphaned:
+            names = ", ".join(joint.member(number).name for number in stopped)
+            n = counts_of(scheme)[0]
+            found.append(f"in buckets with n={n}, all that is in {orphaned} partitions is lost with {names}")
+    return found

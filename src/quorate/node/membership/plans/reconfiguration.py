@@ -1,0 +1,553 @@
+"""Reconfiguration: what operators do to the membership, and what they are told about it.
+
+`plan` shows what a change would do and does nothing. `commit` works the plan out again, on the ring as it is then, and
+begins it only if it is still the very one that was shown (plans of equal rings and requests are equal, id included).
+From there the `PlanDriver` of each member takes it through its stages; nobody needs the node that was spoken to.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+
+from quorate.base.errors import CallerError
+from quorate.base.node_ports import Ports
+from quorate.base.plain_text import shell_word
+from quorate.dynamo.gossip.gather import Answers, ask
+from quorate.dynamo.gossip.gossiper import GossipRounds
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.repair.anti_entropy import ranges_text
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
+from quorate.dynamo.ring.joint import scheme_of
+from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.dynamo.ring.regions import tokens_by_member
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.transition import Stage, StagedRing, move_member, side_of
+from quorate.dynamo.ring.view import ClusterView
+from quorate.net.waits import run
+from quorate.node.buckets.bucket_changes import changing
+from quorate.node.membership.candidates import Candidates, as_member
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.paxos.decisions import RingDecisions
+from quorate.node.membership.plans.advance import Quorum
+from quorate.node.membership.plans.bootstrap import PlanFilling
+from quorate.node.membership.plans.driver import PlanDriver
+from quorate.node.membership.plans.losses import displacement_warnings, loss_warnings, losses
+from quorate.node.membership.plans.obstacles import blocked_by, no_majority, obstructs, removal_of
+from quorate.node.membership.plans.plan import (
+    Plan,
+    plan_join,
+    plan_leave,
+    plan_relocate,
+    plan_rename,
+    plan_replace,
+    plan_weight,
+)
+from quorate.node.membership.plans.region_changes import check_kept, check_unnamed, consequences, members_in
+from quorate.node.membership.plans.risks import refused_for_good
+from quorate.node.membership.plans.succession import forced, plan_with_copies, started, taken_back
+from quorate.node.membership.reachable_members import Present, find_reachable
+from quorate.node.membership.workers import called
+from quorate.node.messages import StatusRequest
+from quorate.node.store import Admin, Failure, MembershipChange, Remedy
+from quorate.node.transactions.partial_transactions import Survey, refusal, remedied, remedy_warnings
+from quorate.node.transactions.trace_survey import TraceSurvey
+
+log = logging.getLogger(__name__)
+
+Reply = Callable[[Admin | Failure], None]
+
+MOVE_RETRY_MS: Final = 5_000.0
+STAGE_NAMES: Final = {Stage.CONNECT: "connect", Stage.READ_OLD: "read old", Stage.READ_NEW: "read new"}
+
+
+class Reconfiguration:
+    """One node's side of all operator commands on the membership."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        view: ClusterView,
+        peers: Peers,
+        rings: RingKeeper,
+        decisions: RingDecisions,
+        candidates: Candidates,
+        gossip: GossipRounds,
+        plan_filling: PlanFilling,
+        plan_driver: PlanDriver,
+        survey: TraceSurvey,
+    ) -> None:
+        self._ports = ports
+        self._view = view
+        self._peers = peers
+        self._rings = rings
+        self._decisions = decisions
+        self._candidates = candidates
+        self._gossip = gossip
+        self._plan_filling = plan_filling
+        self._plan_driver = plan_driver
+        self._survey = survey
+
+    # --- commands ---
+
+    def plan(self, change: MembershipChange, reply: Reply) -> None:
+        """See `node.store.Store.plan`."""
+
+        def go_on(survey: Survey) -> None:
+            try:
+                present = self._view.metadata
+                found, buckets = self._plan(present, change)
+                document = self._document(found, buckets)
+                begun = started(present, found, buckets)
+                remedied(begun, change.remedy)
+                document["blocked"] = obstructs(self._view, self._peers, begun, change)
+                document["blocked"] += refusal(begun, survey, change.remedy)
+                document["warnings"] += [*self._doubts(change), *remedy_warnings(change.remedy)]
+            except CallerError as error:
+                reply(Failure("caller", str(error)))
+            else:
+                reply(Admin(document))
+
+        self._with_majority(reply, lambda: self._survey_for(change, reply, go_on))
+
+    def _survey_for(self, change: MembershipChange, reply: Reply, go_on: Callable[[Survey], None]) -> None:
+        try:
+            change.check()
+            lost = self._members_meant(change) if change.stopped and change.kind in ("leave", "replace") else []
+        except CallerError as error:
+            reply(Failure("caller", str(error)))
+        else:
+            self._survey.take(lost, change.remedy, go_on)
+
+    def commit(self, change: MembershipChange, plan_id: str, reply: Reply) -> None:
+        """See `node.store.Store.commit`."""
+
+        made: list[tuple[ClusterMetadata, ClusterMetadata]] = []
+
+        def begun(survey: Survey, present: ClusterMetadata) -> ClusterMetadata:
+            # To plan takes long enough on a busy machine for the others to hang up. The next attempt must not.
+            if not made or made[0][0] != present:
+                made[:] = [(present, begin(survey, present))]
+            return made[0][1]
+
+        def begin(survey: Survey, present: ClusterMetadata) -> ClusterMetadata:
+            found, buckets = self._plan(present, change)
+            if found.id != plan_id:
+                transition = present.ring.transition
+                if transition is not None and transition.plan == plan_id:
+                    raise CallerError(f"plan {plan_id} has begun already")
+                raise CallerError("the ring has changed since this plan was made. Make a new plan")
+            return _checked(started(present, found, buckets), survey, change.remedy)
+
+        def go_on() -> None:
+            self._survey_for(change, reply, lambda survey: self._change(partial(begun, survey), reply))
+
+        if not change.stopped or change.even_if_running:
+            go_on()
+            return
+        try:
+            numbers = self._members_meant(change)
+        except CallerError as error:
+            reply(Failure("caller", str(error)))
+            return
+        advice = "Stop it first, or leave out --stopped, and it hands over its data"
+        self._unless_running(numbers, advice, reply, go_on)
+
+    def abort(self, reply: Reply) -> None:
+        """See `node.store.Store.abort`."""
+        self._change(taken_back, reply)
+
+    def force(self, lost: list[str], reply: Reply, even_if_running: bool, remedy: Remedy) -> None:
+        """See `node.store.Store.force`."""
+        try:
+            numbers = self._lost_members(lost)
+        except CallerError as error:
+            reply(Failure("caller", str(error)))
+            return
+
+        cost: dict[str, Any] = {}
+
+        def make(survey: Survey, present: ClusterMetadata) -> ClusterMetadata:
+            after, found = _forced_with_cost(present, numbers, remedy)
+            cost.update(found)
+            return _checked(after, survey, remedy)
+
+        def answer(result: Admin | Failure) -> None:
+            if isinstance(result, Admin) and cost.get("warnings"):
+                result.document.update(cost)
+            reply(result)
+
+        def on_survey(survey: Survey) -> None:
+            self._decisions.force(partial(make, survey), lambda failure: self._told(failure, answer))
+
+        def go_on() -> None:
+            self._survey.take(numbers, remedy, on_survey)
+
+        if even_if_running:
+            go_on()
+        else:
+            self._unless_running(numbers, "Use `quorate leave`, or stop it first", reply, go_on)
+
+    def preview_force(self, lost: list[str], reply: Reply, remedy: Remedy) -> None:
+        """See `node.store.Store.preview_force`."""
+        try:
+            numbers = self._lost_members(lost)
+            after, cost = _forced_with_cost(self._view.metadata, numbers, remedy)
+            remedied(after, remedy)
+        except CallerError as error:
+            reply(Failure("caller", str(error)))
+            return
+
+        def on_survey(survey: Survey) -> None:
+            blocked = refusal(after, survey, remedy)
+            reply(Admin({**cost, "blocked": blocked} if blocked else cost))
+
+        self._survey.take(numbers, remedy, on_survey)
+
+    def _lost_members(self, lost: list[str]) -> list[int]:
+        """The numbers of the members that a force names. Raises `CallerError`."""
+        numbers = [number for name in lost for number in self._members_called(name)]
+        if self._ports.number in numbers:
+            raise CallerError("this node is named as lost. Run the command on another node, with --node")
+        if not numbers:
+            raise CallerError("name the members that are lost for good")
+        return numbers
+
+    def _unless_running(self, numbers: list[int], advice: str, reply: Reply, go_on: Callable[[], None]) -> None:
+        """Call `go_on` if none of these members answers any node that can be reached."""
+        names = self._peers.names
+
+        def on_found(present: Present, _tried: int) -> None:
+            if not present:
+                go_on()
+                return
+            listeners = dict.fromkeys(listener for heard in present.values() for listener in heard)
+            running, by = names(list(present)), ", ".join(names(sorted(listeners)))
+            text = f"{', '.join(running)} {'is' if len(running) == 1 else 'are'} running and answered {by} just now"
+            reply(Failure("caller", f"{text}. {advice}. To continue anyway, add --even-if-running"))
+
+        find_reachable(self._ports, self._view, self._peers, numbers, on_found)
+
+    def announce_address(self, own: Member) -> None:
+        """Have the ring say where this node is now, if that is elsewhere than it says; tried until it does."""
+        members = [member for member in self._view.ring.members if member.number == self._ports.number]
+        if not members or not self._view.serves:
+            if self._view.is_member:
+                self._ports.scheduler.call_later(MOVE_RETRY_MS / 10, lambda: self.announce_address(own))
+            return
+        told = members[0]
+        wanted = msgspec.structs.replace(
+            told,
+            peer_address=own.peer_address,
+            client_address=own.client_address,
+            http_address=own.http_address,
+        )
+        if wanted == told:
+            return
+
+        def moved(present: ClusterMetadata) -> ClusterMetadata:
+            return msgspec.structs.replace(present, ring=move_member(present.ring, wanted))
+
+        def done(failure: Failure | None) -> None:
+            if failure is None:
+                log.info("the cluster now uses this node's new address %s", wanted.peer_address)
+            else:
+                log.warning("the cluster has not accepted this node's new address yet: %s", failure.message)
+                self._ports.scheduler.call_later(MOVE_RETRY_MS, lambda: self.announce_address(own))
+
+        self._decisions.decide(moved, done)
+
+    def _change(self, change: Callable[[ClusterMetadata], ClusterMetadata], reply: Reply) -> None:
+        if not self._view.serves:
+            reply(Failure("unavailable", self._rings.why_not_serving))
+            return
+        decide = self._decisions.decide
+        self._with_majority(reply, lambda: decide(change, lambda failure: self._told(failure, reply)))
+
+    def _with_majority(self, reply: Reply, go_on: Callable[[], None]) -> None:
+        """Call `go_on` if the members can decide on something; else say what to do."""
+        run(
+            no_majority(self._ports, self._peers, self._rings),
+            lambda failure: go_on() if failure is None else reply(failure),
+        )
+
+    def _told(self, failure: Failure | None, reply: Reply) -> None:
+        if failure is not None:
+            reply(failure)
+        else:
+            self.transfers(reply)
+
+    # --- plans ---
+
+    def _plan(self, present: ClusterMetadata, change: MembershipChange) -> tuple[Plan, BucketTable]:
+        """The plan, and what buckets declare after it. Raises `CallerError`."""
+        change.check()
+        found, buckets = plan_with_copies(present, lambda used: self._planned(present.ring, change, used))
+        if change.kind == "rename":
+            check_unnamed(change.region or "", buckets)
+            if present.ring.further:  # A bucket that names a lost region would move without a plan.
+                check_unnamed(change.by, buckets)
+        else:
+            check_kept(present, found.after, buckets, change.stopped)
+        return found, buckets
+
+    def _planned(self, ring: StagedRing, change: MembershipChange, used: Sequence[Quorum]) -> Plan:
+        if change.kind == "join":
+            return plan_join(ring, self._newcomers_of(change, ring.last_number), used)
+        if change.kind == "rename":
+            return plan_rename(ring, change.region or "", change.by, used)
+        numbers = self._members_meant(change)
+        if change.kind == "leave":
+            return plan_leave(ring, numbers, used, change.stopped)
+        if change.kind == "replace":
+            return plan_replace(ring, numbers, self._newcomers_of(change, ring.last_number), used, change.stopped)
+        if change.kind == "relocate":
+            return plan_relocate(ring, numbers, change.host, change.zone, used)
+        return plan_weight(ring, numbers, change.weight, used)
+
+    def _doubts(self, change: MembershipChange) -> list[str]:
+        """What speaks against the way in which `change` lets members go."""
+        if change.kind not in ("leave", "replace"):
+            return []
+        numbers = self._members_meant(change)
+        running = [number for number in numbers if self._peers.usable(number)]
+        if change.stopped:
+            return (
+                [f"{', '.join(self._peers.names(running))}: still running, so --stopped will be refused"]
+                if running
+                else []
+            )
+        away = [number for number in numbers if number not in running]
+        if not away:
+            return []
+        down = [number for number in self._view.other_numbers if not self._peers.usable(number)]
+        way_out = "add --stopped" if down == sorted(away) else f"run {removal_of(self._view, down)}"
+        them = "them" if len(away) > 1 else "it"
+        return [
+            f"{', '.join(self._peers.names(away))}: not answering, and the plan waits for {them}. If"
+            f" {', '.join(self._peers.names(down))} will not come back, {way_out}"
+        ]
+
+    def _newcomers_of(self, change: MembershipChange, last_number: int) -> list[Member]:
+        """Those that `change` lets in."""
+        if change.kind == "join" and change.region is not None:
+            candidates = self._candidates.in_region(change.region)
+        elif change.kind == "join":
+            candidates = self._candidates.called(change.node)
+        else:
+            leave = f"`quorate leave {shell_word(change.node)}{' --stopped' if change.stopped else ''}`"
+            candidates = self._candidates.called(change.by, f". To remove {change.node}, run {leave}")
+        return [as_member(found, last_number + place) for place, found in enumerate(candidates, start=1)]
+
+    def _members_meant(self, change: MembershipChange) -> list[int]:
+        """The numbers of those that `change` is about."""
+        if change.region is None:
+            return self._members_called(change.node)
+        return [member.number for member in members_in(self._view.ring.members, change.region)]
+
+    def _members_called(self, name: str) -> list[int]:
+        """The numbers of those that are meant: one member, or all workers of a host."""
+        members = self._view.ring.members
+        found = called(members, name)
+        if not found:
+            raise CallerError(f"no member is called '{name}'. Members: {', '.join(one.name for one in members)}")
+        return [member.number for member in found]
+
+    def _document(self, plan: Plan, buckets: BucketTable) -> dict[str, Any]:
+        view = self._view
+        after = {member.number: member for member in plan.after.members}
+        before = {member.number: member for member in view.ring.members}
+        everybody = {**before, **after}
+        names = {number: member.name for number, member in everybody.items()}
+        copies = sum(plan.copied.values())
+        defaults = view.bucket(DEFAULTS)
+        stored = sum(placement.stores for placement in defaults.placements)
+        flows = Counter((move.source, move.target) for move in plan.moves)
+        n_after = buckets.properties(DEFAULTS).n
+        scheme = scheme_of(defaults.n, n_after)
+        at_risk = losses(view.metadata, side_of(view.ring), plan.stopped)
+        regional = consequences(view.metadata, plan.after, buckets) if before.keys() != after.keys() else []
+        return {
+            "id": plan.id,
+            "kind": plan.kind,
+            "joining": _tellable(one for one in plan.after.members if one.number not in before),
+            "leaving": _tellable(one for one in view.ring.members if one.number not in after),
+            "ring_version": plan.version,
+            "partitions_moved": len(plan.moves),
+            "fewest_moves": plan.fewest_moves,
+            "copies": copies,
+            "n_before": defaults.n,
+            "n_after": n_after,
+            "bytes": copies * self._ports.engine.data_bytes() // max(1, stored),
+            "flows": [
+                {"from": names[source], "to": names[target], "partitions": count}
+                for (source, target), count in sorted(flows.items())
+            ],
+            "members": [
+                {
+                    "name": names[share.number],
+                    "weight": everybody[share.number].weight,
+                    "owns_before": share.owned_before,
+                    "owns_after": share.owned_after,
+                    "copies_before": share.copies.get(scheme, (0, 0))[0],
+                    "copies_after": share.copies.get(scheme, (0, 0))[1],
+                }
+                for share in plan.shares
+            ],
+            "warnings": [*plan.warnings, *loss_warnings(at_risk)],
+            **({"losses": msgspec.to_builtins(at_risk)} if at_risk else {}),
+            **({"consequences": regional} if regional else {}),
+        }
+
+    # --- what is going on ---
+
+    def transfers(self, reply: Reply) -> None:
+        """See `node.store.Store.transfers`. Members say themselves how far they are."""
+        view = self._view
+        transition = view.ring.transition
+        document: dict[str, Any] = {
+            "ring_version": view.version,
+            "forced": self._rings.chain.confirmed.forced,
+            "plan": transition.plan if transition is not None else None,
+        }
+        if transition is None:
+            reply(Admin(document))
+            return
+        names = view.names
+        waiting = self._plan_driver.waiting()
+        blocked = blocked_by(
+            self._view,
+            self._peers,
+            self._rings,
+            self._plan_driver.leavers_away(),
+            self._plan_driver.newcomers_are_late(),
+        )
+        soon = [] if blocked else ["the next stage is about to be decided"]
+        document |= {
+            "stage": STAGE_NAMES[transition.stage],
+            "began_version": transition.began,
+            "joining": [names[number] for number in transition.joining],
+            "leaving": [names[number] for number in transition.leaving],
+            "stopped": [names[number] for number in transition.stopped],
+            "buckets": changing(view.metadata),
+            "waiting": [waiting.text(names)] if waiting is not None else soon,
+            "blocked": blocked,
+        }
+
+        def done(answers: Answers) -> None:
+            reports = {member: _report_of(answer) for member, answer in answers.items()}
+            reports[self._ports.number] = {"transfer": self.report()}
+            needy = self._newcomers()
+            document["members"] = [
+                self._row(member, reports.get(member.number), member.number in needy) for member in view.ring.members
+            ]
+            reply(Admin(document))
+
+        timeout_ms = self._ports.options.request_timeout_ms // 2
+        ask(self._peers, view.other_numbers, lambda number: StatusRequest(number, timeout_ms), timeout_ms, done)
+
+    def report(self) -> dict[str, Any]:
+        """This node about its part in the plan."""
+        return self._plan_filling.report()
+
+    def _row(self, member: Member, report: dict[str, Any] | None, newcomer: bool) -> dict[str, Any]:
+        transition = self._view.ring.transition
+        facts = self._gossip.facts_of(member.number)
+        own: dict[str, Any] = (report or {}).get("transfer") or {}
+        waits = [{**row, "partitions": ranges_text(row["partitions"])} for row in own.get("waits_for", [])]
+        if report is None and transition is not None:
+            waits = [{"partitions": "", "members": [member.name], "reason": "it does not answer"}]
+        needs = bool(own.get("partitions")) or newcomer
+        began = transition.began if transition is not None else 0
+        return {
+            "name": member.name,
+            "confirmed": facts.confirmed[1] if facts is not None else None,
+            "filled": (facts is not None and facts.filled[1] == began) if needs else None,
+            **{
+                field: own.get(field, 0)
+                for field in ("partitions", "partitions_left", "received_records", "received_bytes", "bytes_per_s")
+            },
+            "seconds_left": own.get("seconds_left"),
+            "waits_for": waits,
+        }
+
+    def _newcomers(self) -> list[int]:
+        """Who is new in any partition, whether it joins the cluster or gets more to keep."""
+        joint = self._view.joint
+        changes = [change for quorum in self._view.quorums for change in joint.changes(quorum.scheme)]
+        return list(dict.fromkeys(number for before, after in changes for number in after if number not in before))
+
+    def members(self, reply: Reply) -> None:
+        """See `node.store.Store.members`."""
+        ring = self._view.ring
+        owned = tokens_by_member(ring)
+        sides: dict[int, str] = {}
+        if ring.transition is not None:
+            sides |= dict.fromkeys(ring.transition.joining, "joins")
+            sides |= dict.fromkeys(ring.transition.leaving, "leaves")
+        reply(
+            Admin(
+                {
+                    "ring_version": ring.version,
+                    "members": [
+                        self._member_row(member, owned[member.number], sides.get(member.number, "stays"))
+                        for member in ring.members
+                    ],
+                    "candidates": self._candidates.rows(),
+                    "departed": [{"number": gone.number, "id": gone.id} for gone in ring.departed],
+                }
+            )
+        )
+
+    def _member_row(self, member: Member, owns: int, side: str) -> dict[str, Any]:
+        facts = self._gossip.facts_of(member.number)
+        state, reason = "up", ""
+        if member.number != self._ports.number:
+            opinion = self._peers.detector.view(member.number, self._ports.clock.monotonic_ms())
+            state, reason = opinion.state, opinion.reason
+        return {
+            **msgspec.to_builtins(member),
+            "owns": owns,
+            "state": state,
+            "reason": reason,
+            "side": side,
+            "confirmed": facts.confirmed[1] if facts is not None else None,
+            "software": facts.software if facts is not None else None,
+            "wire_version": facts.wire_version if facts is not None else None,
+        }
+
+
+def _checked(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> ClusterMetadata:
+    """`begun` with the `remedy` applied. Raises `CallerError` if transactions could still remain half-applied."""
+    if blocked := refusal(begun, survey, remedy):
+        raise CallerError(f"nothing was changed: {blocked[0]}")
+    return remedied(begun, remedy)
+
+
+def _forced_with_cost(
+    present: ClusterMetadata, lost: list[int], remedy: Remedy
+) -> tuple[ClusterMetadata, dict[str, Any]]:
+    """(the metadata after a force, its `warnings` and `losses`). Raises `CallerError`."""
+    after, warnings = forced(present, lost)
+    assert after.ring.transition is not None, "a force begins a plan"
+    at_risk = losses(after, after.ring.transition.before, after.ring.stopped)
+    warnings += [*loss_warnings(at_risk), *remedy_warnings(remedy)]
+    warnings += displacement_warnings(after.buckets, after.ring.transition.before, after.ring.transition.after)
+    for risk in refused_for_good(after):
+        bucket = "buckets with the defaults" if risk.bucket is None else risk.bucket
+        warnings.append(f"reads and writes are refused in {bucket}: {risk.text}. {risk.remedy}")
+    return after, {"warnings": warnings, "losses": msgspec.to_builtins(at_risk)}
+
+
+def _tellable(members: Iterable[Member]) -> list[dict[str, str]]:
+    return [{"name": member.name, "id": member.id} for member in members]
+
+
+def _report_of(answer: Any) -> dict[str, Any]:
+    report: dict[str, Any] = msgspec.json.decode(answer.report)
+    return report

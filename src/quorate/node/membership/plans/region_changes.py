@@ -1,0 +1,159 @@
+"""What a plan means for regions: which of them come and go, and why one must not go yet.
+
+Where there is one region before and after, nothing here has anything to say.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from quorate.base.errors import CallerError
+from quorate.base.plain_text import operands
+from quorate.dynamo.ring.buckets import DEFAULTS, FOLLOW, BucketProperties, BucketTable
+from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.dynamo.ring.regions import RegionalLists, bits_of, members_by_region, regions_of, sizes_of, with_first
+from quorate.dynamo.ring.ring import Member, Ring, shown_region
+from quorate.dynamo.ring.transition import Side
+
+BUCKETS_NAMED_MAX = 3
+
+Kept = tuple[bytes, BucketProperties, list[str]]
+"""A bucket, and the regions that keep it."""
+
+
+def members_in(members: Sequence[Member], region: str) -> list[Member]:
+    """All members of a region. Raises `CallerError` if there are none."""
+    regions = members_by_region(members)
+    if region not in regions:
+        known = ", ".join(map(shown_region, regions))
+        raise CallerError(f"no member is in region '{region}'. Regions: {known}")
+    return regions[region]
+
+
+def is_renaming(ring: Ring, after: Side) -> bool:
+    """Does a member's region have another name on the side `after`?"""
+    before = {member.number: member.region for member in ring.members}
+    return any(before.get(member.number, member.region) != member.region for member in after.members)
+
+
+def with_deciding_region(metadata: ClusterMetadata, before: Side, after: Side) -> Side:
+    """`after`, with a first region that can decide conflicts=none buckets.
+
+    The first region stays first unless it leaves or shrinks below their n. Then the next one with enough nodes takes
+    over, or else the largest.
+    """
+    counts = [found.n for found in metadata.buckets.all_properties().values() if found.serialised]
+    had, sizes = sizes_of(before), sizes_of(after)
+    first = next(iter(had))
+    if not counts or sizes.get(first, 0) >= had[first]:
+        return after
+    n = max(counts)
+    return with_first(after, max(sizes, key=lambda region: min(n, sizes[region])))
+
+
+def check_kept(present: ClusterMetadata, after: Side, table: BucketTable, stopped: bool = False) -> None:
+    """Raise `CallerError`, with the command to run first, if all regions that keep some bucket go. Where they have
+    `stopped` for good, there is nothing left to move."""
+    lost = _lost(present, after, table)
+    if not lost:
+        return
+    name, properties, regions = lost[0]
+    staying = members_by_region(after.members)
+    text = f"only {' and '.join(map(shown_region, regions))} keeps {_named([kept[0] for kept in lost])}"
+    target, room = max(staying.items(), key=lambda found: len(found[1]))
+    n = properties.n
+    if len(room) < n:
+        raise CallerError(
+            f"{text}: n={n} needs {n} nodes in a region, and {shown_region(target)} has {len(room)}. Add nodes"
+            " there first"
+        )
+    if stopped:
+        return
+    which = "--defaults" if name == DEFAULTS else operands(name)
+    raise CallerError(f"{text}. First run `quorate bucket set {which} regions={target or FOLLOW}`")
+
+
+def _lost(present: ClusterMetadata, after: Side, table: BucketTable) -> list[Kept]:
+    """The buckets of which all regions that keep them go."""
+    staying = members_by_region(after.members)
+    if all(region in staying for region in members_by_region(present.ring.members)):
+        return []
+    return [
+        kept
+        for kept in _kept(present.ring, table, with_copies=True)
+        if not any(region in staying for region in kept[2])
+    ]
+
+
+def _named(lost: list[bytes]) -> str:
+    names = ["buckets with the defaults" if one == DEFAULTS else f"bucket '{_text(one)}'" for one in lost]
+    more = f" and {len(names) - BUCKETS_NAMED_MAX} more" if len(names) > BUCKETS_NAMED_MAX else ""
+    return f"{', '.join(names[:BUCKETS_NAMED_MAX])}{more}"
+
+
+def check_unnamed(region: str, table: BucketTable) -> None:
+    """Raise `CallerError` if a bucket names this region, which is to get or to lose this name."""
+    for name, properties in table.all_properties().items():
+        if region in properties.region_names:
+            which = "--defaults" if name == DEFAULTS else operands(name)
+            raise CallerError(
+                f"a bucket names {region} as one of its regions. First run `quorate bucket set {which}"
+                f" regions={FOLLOW}`, and name the region again afterwards"
+            )
+
+
+def buckets_elsewhere(ring: Ring, table: BucketTable, region: str) -> list[str]:
+    """The buckets that `region` does not keep."""
+    return [_text(name) or "the defaults" for name, _, regions in _kept(ring, table) if region not in regions]
+
+
+def consequences(present: ClusterMetadata, after: Side, table: BucketTable) -> list[str]:
+    """What the operator should know about each region that comes or goes, a sentence or two each."""
+    ring = present.ring
+    before, then = members_by_region(ring.members), members_by_region(after.members)
+    n = table.properties(DEFAULTS).n
+    serving = shown_region(RegionalLists(ring, [*before]).keeping(n)[0])
+    later = Ring(ring.cluster_id, ring.version + 1, after.members, after.owners, after.further)
+    keeping = RegionalLists(later, [*then]).keeping(n)
+    found = []
+    for region, members in then.items():
+        name = shown_region(region)
+        if region in before:
+            continue
+        if region in keeping:
+            found.append(
+                f"{name} gets a copy of all data. Until it is complete, {serving} serves the clients in {name}"
+            )
+        else:
+            found.append(
+                f"{name} keeps no data yet: n={n} needs {n} nodes in a region, and it has {len(members)}."
+                f" {shown_region(keeping[0])} serves the clients in {name}"
+            )
+    gone = " and ".join(shown_region(region) for region in before if region not in then)
+    if gone:
+        staying = " and ".join(map(shown_region, then))
+        lost = _lost(present, after, table)
+        if lost:
+            found.append(f"Only {gone} had the data of {_named([kept[0] for kept in lost])}. It is lost")
+        data = "All other data" if lost else "All data"
+        found.append(
+            f"{data} stays in {staying}. Connect the clients in {gone} to another region before the nodes there stop"
+        )
+    return found
+
+
+def _kept(ring: Ring, table: BucketTable, with_copies: bool = False) -> Iterator[Kept]:
+    """Every bucket that has properties of its own, and the defaults, with the regions that keep them.
+
+    `with_copies`: the regions with non-voting copies count too.
+    """
+    regions = regions_of(ring)
+    lists = RegionalLists(ring, regions)
+    for name, properties in table.all_properties().items():
+        n, bits = properties.n, bits_of(properties, regions)
+        copied = with_copies and properties.serialised and not properties.regions
+        yield name, properties, [*lists.keeping(n, bits), *(lists.copying(n, bits) if copied else [])]
+
+
+def _text(name: bytes) -> str:
+    return name.decode(errors="backslashreplace")

@@ -1,0 +1,111 @@
+"""Changing the cluster's secrets while it runs, in two decisions of the members.
+
+    begin    a new pair is accepted beside the old one
+    finish   the old pair is not accepted any more
+
+Whoever accepts both proves both, so a node that goes by the first decision can connect with every other, whatever that
+one goes by. The second decision is made when all members go by the first. No connection is closed for it, and no
+request fails.
+
+A member that is down when the old pair is dropped cannot connect again until an operator gives it a newer cluster file.
+The same is so of a node that was removed and may still hand over what only it has: it gets no new
+secrets. So the cluster waits for both, unless an operator says otherwise.
+
+Rejected: a time after which the old pair is dropped by itself (a member may be down for longer, and nobody would know
+why it cannot return).
+
+Also rejected: changing the secret in the configuration (each node would need two restarts, in the right order).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError
+from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.dynamo.ring.view import ClusterView
+from quorate.net.waits import answers, run
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.paxos.decisions import RingDecisions
+from quorate.node.membership.plans.obstacles import no_majority
+from quorate.node.membership.secrets import KEY_BYTES, ClusterSecret
+from quorate.node.messages import StandingAsk
+from quorate.node.store import Admin, Failure, RotationStep
+
+ASK_TIMEOUT_MS: Final = 500.0
+
+Reply = Callable[[Admin | Failure], None]
+
+
+class SecretRotation:
+    """The secrets of this cluster, changed from this node."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        view: ClusterView,
+        peers: Peers,
+        rings: RingKeeper,
+        decisions: RingDecisions,
+        has_guests: Callable[[], bool],
+    ) -> None:
+        """`has_guests()`: may a removed node still hand over something?"""
+        self._ports = ports
+        self._view = view
+        self._peers = peers
+        self._rings = rings
+        self._decisions = decisions
+        self._has_guests = has_guests
+
+    def take(self, step: RotationStep, reply: Reply) -> None:
+        """See `node.store.Store.rotate_secret`."""
+        run(self._take(step), reply)
+
+    async def _take(self, step: RotationStep) -> Admin | Failure:
+        if not self._view.serves:
+            return Failure("unavailable", self._rings.why_not_serving)
+        present = self._view.metadata.secrets
+        if step == "begin" and len(present) == 1:
+            token = self._ports.rng.token_bytes
+            pair = ClusterSecret(token(KEY_BYTES).hex(), token(KEY_BYTES).hex())
+            failure = await self._decided(present, [*present, pair])
+        elif step in ("finish", "finish now") and len(present) > 1:
+            document = (await self._document()).document
+            if step == "finish" and (document["missing"] or document["owes"]):
+                return Failure("caller", f"the old secret is still needed by {_needed_by(document)}")
+            failure = await self._decided(present, present[-1:])
+        else:
+            failure = None
+        return failure or await self._document()
+
+    async def _decided(self, before: list[ClusterSecret], after: list[ClusterSecret]) -> Failure | None:
+        """Have the members accept `after`, if they accept `before` now."""
+
+        def change(present: ClusterMetadata) -> ClusterMetadata:
+            if present.secrets != before:
+                raise CallerError("the secret is being changed through another node. Run the command again")
+            ring = replace(present.ring, version=present.ring.version + 1)
+            return replace(present, ring=ring, secrets=after)
+
+        stuck = await no_majority(self._ports, self._peers, self._rings)
+        return stuck or await self._decisions.decided(change)
+
+    async def _document(self) -> Admin:
+        ring, position = self._view.ring, self._rings.chain.confirmed.position
+        document: dict[str, Any] = {"ring_version": ring.version, "rotating": len(self._view.metadata.secrets) > 1}
+        if document["rotating"]:
+            others = [number for number in self._view.other_numbers if number not in ring.stopped]
+            found = await answers(self._peers, others, StandingAsk, ASK_TIMEOUT_MS)
+            missing = [number for number in others if number not in found or found[number].confirmed < position]
+            document |= {"missing": self._peers.names(missing), "owes": self._has_guests()}
+        return Admin(document)
+
+
+def _needed_by(document: dict[str, Any]) -> str:
+    removed = ["a removed node that may have writes to hand over"] if document["owes"] else []
+    return ", ".join([*document["missing"], *removed])

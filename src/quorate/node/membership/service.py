@@ -1,0 +1,243 @@
+"""The parts of this folder, put together; and each newer ring, passed on to the other parts of the node.
+
+`RingKeeper` says by which ring the node goes; here everybody else is told when that changes, in one fixed order: the
+transport first, so that new members can be reached, then what is known of members, then the work that follows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from quorate.base.node_ports import Ports
+from quorate.base.read_only import Fence
+from quorate.dynamo.gossip import gossip as gossiped
+from quorate.dynamo.gossip.gossip import RingRank
+from quorate.dynamo.gossip.gossiper import GossipRounds
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.quorum.replica import Replica
+from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.storage import Storage
+from quorate.node.buckets.bucket_changes import BucketChanges
+from quorate.node.buckets.conversion import Conversion
+from quorate.node.buckets.epoch_changes import BucketGenerationChanges
+from quorate.node.membership.candidates import Candidates
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.departure import Departure
+from quorate.node.membership.level_changes import LevelChanges
+from quorate.node.membership.paxos import protocol as consensus
+from quorate.node.membership.paxos.decisions import RingDecisions
+from quorate.node.membership.paxos.forks import RingForks
+from quorate.node.membership.paxos.voter_recovery import VoterRecovery
+from quorate.node.membership.plans.bootstrap import PlanFilling
+from quorate.node.membership.plans.driver import UNASKED, PlanDriver
+from quorate.node.membership.plans.reconfiguration import Reconfiguration
+from quorate.node.membership.reachable_members import on_reachable_ask
+from quorate.node.membership.secret_rotation import SecretRotation
+from quorate.node.messages import ReachableAsk, ReachableReply, StandingAsk, StandingReply, TracesAsk, TracesReply
+from quorate.node.transactions.emptied_check import EmptiedCheck
+from quorate.node.transactions.trace_survey import TraceSurvey
+from quorate.node.users.changes import UserChanges
+
+LINGER_MAX_MS: Final = 1_800_000.0
+"""How long a member that has left in good order may keep its connections, to hand over what it holds for others. One
+that was removed without its doing is let in whenever it comes back."""
+
+Handler = Callable[[int, Any, float], None]
+
+
+class RingService:
+    """All parts of it; made once by `Node`."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        fence: Fence,
+        view: ClusterView,
+        peers: Peers,
+        load: Load,
+        rings: RingKeeper,
+        storage: Storage,
+        filling: Filling,
+        replica: Replica,
+        own: Member,
+        software: str,
+        on_departed: Callable[[], None],
+        on_member_connected: Callable[[int], None],
+    ) -> None:
+        """`on_member_connected(number)`: somebody who has become a member is connected already."""
+        self._ports, self._view, self._peers = ports, view, peers
+        self._rings, self._storage = rings, storage
+        self._own, self._on_member_connected = own, on_member_connected
+        self.on_ring: list[Callable[[], None]] = []
+        """Called, in this order, when the node goes by a newer ring, after all that is here."""
+        self._lingering: dict[int, float] = {}
+        """Members that departed and may still have something to hand over → until when (monotonic milliseconds)."""
+        self._guests: list[int] = []
+        """These, and those that were removed without their doing, which may come back at any time."""
+        self._known = dict(view.names)
+        """The members of the ring before the next one."""
+        self._secrets = view.metadata.secrets
+        """The same of its secrets."""
+        self.decisions = decisions = RingDecisions(ports, fence, view, peers, rings)
+        self._recovery = VoterRecovery(ports, view, rings)
+        self.gossip = gossip = GossipRounds(ports, view, peers.clocks, rings, filling, storage.emptied, own, software)
+        self.plan_filling = PlanFilling(ports, fence, view, peers, rings, storage, filling, self._on_filled)
+        self.conversion = Conversion(ports, fence, view, peers, load, rings, storage, filling, self.plan_filling)
+        driver = PlanDriver(ports, view, peers, rings, decisions, gossip, self.plan_filling, storage.emptied)
+        self._plan_driver = driver
+        self.candidates = Candidates(ports, view, peers, rings)
+        self._survey = TraceSurvey(ports, view, peers, storage, filling, gossip.facts_of)
+        self._emptied = EmptiedCheck(ports, view, peers, rings, storage, filling)
+        self.reconfiguration = Reconfiguration(
+            ports, view, peers, rings, decisions, self.candidates, gossip, self.plan_filling, driver, self._survey
+        )
+        self.buckets = BucketChanges(ports, view, peers, rings, decisions, replica, storage.hints, self._survey)
+        self.secrets = SecretRotation(ports, view, peers, rings, decisions, self.has_guests)
+        self.users = UserChanges(ports, view, peers, rings, decisions)
+        self.bucket_generations = BucketGenerationChanges(ports, view, peers, rings, decisions, storage, self._survey)
+        self.levels = LevelChanges(ports, view, peers, rings, decisions)
+        rings.on_fork = RingForks(ports, view, rings, decisions, self.buckets).keep_both
+        self.departure = Departure(ports, view, peers, load, rings, storage, on_departed)
+        rings.on_adopted, rings.on_connection = self._on_ring, self._emptied.on_connected
+
+    def start(self) -> None:
+        """Begin to take part."""
+        self._emptied.start()
+        self._rings.start()
+        self._set_members()
+        self.decisions.start()
+        self._recovery.start()
+        self._rings.on_forgotten.append(self._recovery.start)
+        self.gossip.start()
+        self.plan_filling.start()
+        self.conversion.on_ring()
+        self.buckets.on_ring()
+        self._plan_driver.start()
+        self.reconfiguration.announce_address(self._own)
+        self.departure.on_ring()
+
+    def on_connected(self) -> None:
+        """A member has connected."""
+        self._recovery.on_connected()
+        self._plan_driver.on_connected()
+        self._emptied.look_again()
+
+    def out_of_touch(self) -> str:
+        """What to do if the members have moved and cannot find each other; empty if that is not so, for all we know."""
+        own = self._own
+        others = self._view.other_numbers
+        if not others or any(self._ports.transport.connected(number) for number in others):
+            return ""
+        if all(member.peer_address == own.peer_address for member in self._view.ring.members if member.id == own.id):
+            return ""
+        return (
+            "it has a new address, and no other member is connected. If all members have moved, restart them with "
+            "their new peer addresses in --peers or --join"
+        )
+
+    def has_guests(self) -> bool:
+        """Is a node connected that has left the cluster, and may still hand over what it holds? Or may one come back
+        that was removed without its doing, less than `grace` ago? What was collected without it, it could not bring."""
+        since_ms = self._ports.clock.wall_ms() - self._ports.options.grace_ms
+        removed_lately = any(gone.owes_since_ms > since_ms for gone in self._view.ring.departed)
+        return removed_lately or any(self._ports.transport.connected(number) for number in self._guests)
+
+    def handlers(self, on_reply: Handler) -> dict[type, Handler]:
+        """Of the messages about the ring. No deadline matters for them, so their age does not."""
+
+        def plain(handler: Callable[[int, Any], None]) -> Handler:
+            return lambda member, message, age_ms: handler(member, message)
+
+        rings, decisions, recovery = self._rings, self.decisions, self._recovery
+        gossip, voted = plain(self.gossip.on_gossip), plain(decisions.on_reply)
+        return {
+            consensus.Prepare: plain(decisions.on_prepare),
+            consensus.Accept: plain(decisions.on_accept),
+            consensus.Promise: voted,
+            consensus.Assent: voted,
+            consensus.Refusal: voted,
+            consensus.Announcement: plain(rings.on_announcement),
+            consensus.RingAsk: plain(rings.on_ring_ask),
+            consensus.RecoveryQuestion: plain(recovery.on_question),
+            consensus.RecoveryAnswer: plain(recovery.on_answer),
+            gossiped.GossipSyn: gossip,
+            gossiped.GossipDigest: gossip,
+            gossiped.GossipStates: gossip,
+            StandingAsk: plain(self._plan_driver.on_ask),
+            StandingReply: self._on_standing(on_reply),
+            ReachableAsk: plain(lambda member, message: on_reachable_ask(self._ports, self._peers, member, message)),
+            ReachableReply: on_reply,
+            TracesAsk: plain(self._survey.on_ask),
+            TracesReply: on_reply,
+        }
+
+    # --- inside ---
+
+    def _on_standing(self, on_reply: Handler) -> Handler:
+        def handle(member: int, message: StandingReply, age_ms: float) -> None:
+            if message.id == UNASKED:
+                self._plan_driver.on_report(member, message)
+            else:
+                on_reply(member, message, age_ms)
+
+        return handle
+
+    def _on_ring(self) -> None:
+        """The node goes by a newer ring."""
+        view, now_ms = self._view, self._ports.clock.monotonic_ms()
+        before, self._known = self._known, dict(view.names)
+        for number in before:
+            if number not in view.names:
+                self._peers.disconnected.pop(number, None)
+                self._peers.detector.forget(number)
+                self._peers.losses.forget(number)
+                self._lingering[number] = now_ms + LINGER_MAX_MS
+                self._rings.tell(number)  # It is in no ring that is announced to members.
+        self._storage.trees.buckets_changed()
+        self._storage.registers.traced.on_ring()
+        self._storage.withheld.on_ring()
+        self._follow_members()
+        for number in view.other_numbers:
+            if number not in before:
+                self._peers.disconnected[number] = now_ms
+                if self._ports.transport.connected(number):
+                    self._on_member_connected(number)
+        self._recovery.start()
+        self._emptied.look_again()
+        self.gossip.on_ring()
+        self.plan_filling.on_ring()
+        self.conversion.on_ring()
+        self.buckets.on_ring()
+        self._plan_driver.on_ring()
+        for tell in self.on_ring:
+            tell()
+        self.departure.on_ring()
+
+    def _follow_members(self) -> None:
+        """When a secret was dropped, nodes that have left are disconnected. They get newer rings as long as they are
+        connected, and may have one with the new secrets only if they can prove that they know these. (The transport
+        does the same with newcomers.)"""
+        before, self._secrets = self._secrets, self._view.metadata.secrets
+        if any(secret not in self._secrets for secret in before):
+            self._ports.transport.set_members(self._view.ring.members, self._view.ring.departed, [])
+            self._ports.scheduler.call_soon(self._set_members)
+        else:
+            self._set_members()
+
+    def _set_members(self) -> None:
+        """Have the transport connect with the ring's members."""
+        now_ms, ring = self._ports.clock.monotonic_ms(), self._view.ring
+        self._lingering = {number: until for number, until in self._lingering.items() if until > now_ms}
+        self._guests = [*self._lingering, *(gone.number for gone in ring.departed if gone.owes_since_ms)]
+        self._ports.transport.set_members(ring.members, ring.departed, list(dict.fromkeys(self._guests)))
+        if self._lingering:
+            self._ports.scheduler.call_later(LINGER_MAX_MS, self._set_members)
+
+    def _on_filled(self, rank: RingRank) -> None:
+        self.gossip.filled = rank
+        self.gossip.on_ring()
+        self._plan_driver.report()

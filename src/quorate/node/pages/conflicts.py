@@ -1,0 +1,95 @@
+"""What a replica tells the coordinator of a put that was to replace everything, if a paged collection stands beside it.
+
+`dynamo.quorum.second_round` needs the sums among the members, or the first event of each writer. Finding either takes a
+pass over the collection. The put is stored first, and only the reply waits for the steps of that pass.
+
+A replica with many sums replies with the roots of its trees instead. The coordinator fetches
+them, and keeps them as the put's marks (`mark_trees`).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from quorate.base.steps import Divided
+from quorate.dynamo.quorum.second_round import Told
+from quorate.dynamo.versions.record import encode_record
+from quorate.dynamo.versions.record_types import CONTEXT_MARKS_MAX, Context, Record
+from quorate.dynamo.versions.version_vectors import end_of_block
+from quorate.node.crdt.merge import before_each
+from quorate.node.crdt.sums import marks_for
+from quorate.node.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
+from quorate.node.pages import mark_trees, tree
+from quorate.node.pages.layout import can_be_paged, cells_in, paged_in, with_order
+from quorate.node.pages.page_set import PageSet, Rows
+from quorate.node.pages.puts import sums_in, trees_of
+
+_BYTES_PER_STEP: Final = 1 << 18
+_decode_assigned: Final = msgspec.msgpack.Decoder(list[list[tuple[int, int, int, bytes | None]]]).decode
+
+
+@dataclass(frozen=True)
+class Contest:
+    """A reply that needs a pass over the trees of `merged`."""
+
+    key: bytes
+    merged: Record
+    keeps_cells: bool
+    others: Context
+    """As far as it follows from the record alone."""
+
+
+def contest_if_paged(key: bytes, merged: Record, flags: int, found: Told) -> Told | Contest:
+    """`found`: what `told` makes of `merged` without its pages."""
+    trees, keeps_cells = [] if flags & FLAG_CHANGES_CELLS else trees_of(merged), bool(flags & FLAG_KEEPS_CELLS)
+    return Contest(key, merged, keeps_cells, found[0]) if trees and (keeps_cells or sums_in(trees)) else found
+
+
+def told_by_trees(contest: Contest) -> Told | None:
+    """The reply with trees in place of the marks of their sums. None: it needs `telling`."""
+    trees = [with_order(top, tree.EMPTY) for top in trees_of(contest.merged) if sums_in([top])]
+    if contest.keeps_cells or sums_in(trees) <= mark_trees.marks_max(paged_in(trees[0]).fanout):
+        return None
+    return contest.others, encode_record(Record(contest.merged.clock, [], tuple(trees)))
+
+
+def reset_of(sent: Record, told: Context, copies: list[Record]) -> Record:
+    """A record whose merge removes the members that replicas have `told` of, and has their `copies` as marks."""
+    own = sent.siblings[0]
+    clock = {actor: end_of_block(counter) for actor, counter in told.clock.items()}
+    return Record(clock, [], mark_trees.of_other_copies(copies, own.dot, max(own.time, told.time)))
+
+
+def _may_have_sums(rows: Rows) -> bool:
+    """This decodes a whole leaf as one array, which is much faster than making its cells."""
+    try:
+        _decode_assigned(b"".join([b"\xdd", len(rows).to_bytes(4, "big"), *[row[1] for row in rows]]))
+    except msgspec.DecodeError:
+        return True
+    return False
+
+
+def telling(pages: PageSet, contest: Contest) -> Divided[Told]:
+    """What `told` makes of the record with all its cells. Raises `PagesMissing`."""
+    merged, others, trees = contest.merged, contest.others, trees_of(contest.merged)
+    clock, marks = merged.clock, list(others.marks)
+    if contest.keeps_cells:
+        clock = before_each([cell for cell in merged.cells if not can_be_paged(cell.name)], clock)
+    wanted = min(len(marks) + sums_in(trees), CONTEXT_MARKS_MAX)
+    leaves = size_bytes = 0
+    for top in trees:
+        for rows in tree.leaves(pages, paged_in(top).root, tree.EMPTY, lambda _: True):
+            if contest.keeps_cells:
+                clock = before_each([cell for row in rows for cell in cells_in(row)], clock)
+            elif len(marks) >= wanted:
+                break
+            elif _may_have_sums(rows):
+                marks += marks_for([cell for row in rows for cell in cells_in(row)])
+            leaves, size_bytes = leaves + 1, size_bytes + sum([len(row[0]) + len(row[1]) for row in rows])
+            if leaves >= paged_in(top).fanout or size_bytes > _BYTES_PER_STEP:
+                leaves = size_bytes = 0
+                yield
+    return Context(clock, others.time, 0, others.ended, tuple(marks[:CONTEXT_MARKS_MAX])), b""

@@ -1,0 +1,86 @@
+"""An edit of many members, in steps between which the node serves other requests."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Iterator
+from itertools import groupby, islice
+from operator import attrgetter
+from typing import Final, TypeVar
+
+from quorate.base.steps import Divided
+from quorate.dynamo.versions.record_types import Cell, Cells
+from quorate.node.pages import layout, tree
+from quorate.node.pages.layout import Named, paged_in
+from quorate.node.pages.page_set import PageSet, Row
+
+T = TypeVar("T")
+
+_SORTED_PER_STEP: Final = 8_192
+_BACKLOG_MAX: Final = 1 << 18
+
+
+def scattered_per_step(fanout: int) -> int:
+    """How many members one step changes if each may have a page of its own."""
+    return 4 * fanout
+
+
+def built_in_steps(pages: PageSet, cells: Cells, fanout: int) -> Divided[Cell | None]:
+    """As `layout.built`."""
+    edit, members = LongEdit(pages, None, fanout), groupby(cells, attrgetter("name"))
+    while named := {name: tuple(group) for name, group in islice(members, fanout * fanout)}:
+        yield from edit.change({}, named)
+    yield from edit.settle()
+    return edit.top
+
+
+class LongEdit:
+    """Changes come in the order of their names. Those of the order by score are collected, and then made in their own
+    order, so that each of its pages is rewritten about once. Every method may raise `PagesMissing`."""
+
+    def __init__(self, pages: PageSet, top: Cell | None, fanout: int) -> None:
+        self.top = top
+        """Stands for the tree. It is complete after `settle`."""
+        self._pages = pages
+        self._fanout = fanout
+        self.backlog: dict[bytes, Row | None] = {}
+
+    @property
+    def roots(self) -> list[bytes]:
+        return [] if self.top is None else layout.roots_of((self.top,))
+
+    def postponing(self, work: Callable[[], T]) -> T:
+        """Do `work`, and only collect its edits of the order by score."""
+        outer, self._pages.backlog = self._pages.backlog, self.backlog
+        try:
+            return work()
+        finally:
+            self._pages.backlog = outer
+
+    def change(self, before: Named, after: Named) -> Iterator[None]:
+        """As `layout.changed`. It yields after each step."""
+        self.top = self.postponing(lambda: layout.changed(self._pages, self.top, before, after, self._fanout))
+        if self.top is None:
+            self.backlog.clear()
+        yield
+        if len(self.backlog) > _BACKLOG_MAX:
+            yield from self.settle()
+
+    def settle(self) -> Iterator[None]:
+        """Bring the order by score up to date. It yields between its steps."""
+        backlog, runs = self.backlog, list[list[bytes]]()
+        unsorted = iter(backlog)
+        while run := sorted(islice(unsorted, _SORTED_PER_STEP)):
+            runs.append(run)
+            if len(run) == _SORTED_PER_STEP:
+                yield
+        keys = heapq.merge(*runs)
+        while backlog:
+            self.edit_order({key: backlog.pop(key) for key in islice(keys, 2 * scattered_per_step(self._fanout))})
+            if backlog:
+                yield
+
+    def edit_order(self, edits: tree.Edits) -> None:
+        assert self.top is not None, "an empty tree has no order"
+        order = tree.edited(self._pages, paged_in(self.top).order, edits, self._fanout)
+        self.top = layout.with_order(self.top, order)

@@ -1,0 +1,168 @@
+"""Works out a write of many members in steps, between which the node serves other requests.
+
+Each step is an ordinary write of some members, on the result of the step before. All steps have the same dot and time,
+so together they are one event. Nothing is visible until the write itself runs and finds the result (`Rehearsal`).
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Generator, Iterator
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from quorate.base.errors import CallerError, WrongType
+from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
+from quorate.dynamo.versions.record_types import Record
+from quorate.dynamo.versions.version_vectors import descends, join
+from quorate.dynamo.versions.write_rules import Rules
+from quorate.node.crdt.changes import (
+    ADD,
+    ASSIGN,
+    CLEAR,
+    ONLY_IF_ABSENT,
+    REMOVE,
+    REMOVE_SEEN,
+    RESCORE,
+    WITHDRAW,
+    Change,
+    Outcome,
+    continued_time,
+)
+from quorate.node.crdt.elements import EXPIRY, SORTED_SET
+from quorate.node.crdt.sums import mark_cells
+from quorate.node.expiry.key_epochs import is_replaced_after
+from quorate.node.leases.taken_spans import hands_out, spans_removed
+from quorate.node.pages import layout
+from quorate.node.pages.incremental_write import Rehearsal
+from quorate.node.pages.long_edits import LongEdit, scattered_per_step
+from quorate.node.pages.merge import caught_up
+from quorate.node.pages.missing import PagesMissing
+from quorate.node.pages.page_set import PageSet
+from quorate.node.pages.partial_records import RecordWrite
+
+_ACTIONS: Final = (ASSIGN, ADD, RESCORE, REMOVE, REMOVE_SEEN, WITHDRAW)
+_REMOVALS: Final = (REMOVE, REMOVE_SEEN, WITHDRAW)
+_SORTED_PER_STEP: Final = 4_096
+_MARKS_PER_CHUNK: Final = 2_048
+"""Each step copies all marks. So with many of them, it takes several chunks of members."""
+
+Steps = Iterator[list[bytes]]
+"""Each step yields the roots that the next one needs."""
+
+
+def rehearsing(pages: PageSet, record: Record | None, rehearsal: Rehearsal, rules: Rules, fanout: int) -> Steps:
+    """The steps that finish `rehearsal`, unless the write cannot be divided. They may raise `PagesMissing`."""
+    if not fanout:
+        return
+    roots = [] if record is None else layout.roots_of(record.cells)
+    chunks = yield from _divided(rehearsal.changes, scattered_per_step(fanout), roots)
+    base_clock = clock = {} if record is None else record.clock
+    outcomes: list[Outcome] = [None] * len(rehearsal.changes)
+    order = LongEdit(pages, None, fanout)
+    result: Record | None = None
+    rehearsal.spans = []
+    while chunks is not None and (places := _next_places(chunks, record)):
+        changes = tuple([rehearsal.changes[place] for place in places])
+        try:
+            replies, written = order.postponing(partial(_written, pages, record, changes, rehearsal, rules, fanout))
+        except CallerError as error:
+            # Removals may have brought another type to light, which one step would not have met.
+            rehearsal.outcomes = None if result is not None and isinstance(error, WrongType) else error
+            return
+        for place, outcome in zip(places, replies, strict=True):
+            outcomes[place] = outcome
+        if written is not None:  # With the old clock, the next step gets the same dot.
+            result, clock = written, join(clock, written.clock)
+            record = Record(base_clock, written.siblings, written.cells)
+        yield [] if record is None else layout.roots_of(record.cells)
+    if result is not None:
+        rehearsal.result = yield from _with_order(order, Record(clock, result.siblings, result.cells))
+    if chunks is not None:
+        rehearsal.outcomes = outcomes
+
+
+def adapts(pages: PageSet, rehearsal: Rehearsal, record: Record | None, rules: Rules, fanout: int) -> bool:
+    """Make a finished rehearsal build on `record`, which has merged other writes since. They are concurrent with it.
+
+    False: they have changed too much, have taken its dot, or have ended the collection that it continues.
+    """
+    base, actor = rehearsal.base or Record({}, []), rehearsal.event[0]
+    if record is None or rehearsal.outcomes is None or not descends(record.clock, base.clock):
+        return False
+    if record.clock.get(actor) != base.clock.get(actor):
+        return False
+    if (time := continued_time(rehearsal.changes[0])) >= 0 and is_replaced_after(record, time):
+        return False
+    if rehearsal.result is not None:
+        try:
+            merged = caught_up(pages, record, rehearsal.result, base, fanout)
+        except PagesMissing:
+            return False
+        if merged is None:
+            return False
+        rehearsal.result = resolve_last_write_wins(merged, True) if rules.last_write_wins else merged
+    rehearsal.base = record
+    return True
+
+
+def _next_places(chunks: Iterator[list[int]], record: Record | None) -> list[int]:
+    marks = 0 if record is None else len(mark_cells(record.cells))
+    return [place for chunk in islice(chunks, 1 + marks // _MARKS_PER_CHUNK) for place in chunk]
+
+
+def _written(
+    pages: PageSet, record: Record | None, changes: tuple[Change, ...], rehearsal: Rehearsal, rules: Rules, fanout: int
+) -> tuple[list[Outcome], Record | None]:
+    """The outcomes of one step, and the record if it has changed."""
+    write = RecordWrite(pages, record, changes, rehearsal.event, rules, fanout)
+    outcomes = write.cells.apply(changes)
+    result = write.result() if write.cells.changed else None
+    if not rules.linear and hands_out(rehearsal.changes):
+        rehearsal.spans += spans_removed(write.cells.event, changes, outcomes)
+    return outcomes, result
+
+
+def _with_order(order: LongEdit, record: Record) -> Generator[list[bytes], None, Record]:
+    others = [cell for cell in record.cells if cell.name != SORTED_SET]
+    if not layout.is_paged(record) or len(others) == len(record.cells):
+        return record
+    order.top = next(cell for cell in record.cells if cell.name == SORTED_SET)
+    for _ in order.settle():
+        yield layout.roots_of(layout.joined(others, [order.top]))
+    return Record(record.clock, record.siblings, layout.joined(others, [order.top]))
+
+
+def _divided(
+    changes: tuple[Change, ...], size: int, roots: list[bytes]
+) -> Generator[list[bytes], None, Iterator[list[int]] | None]:
+    """The places of the changes of each step. None: their order matters too much.
+
+    Members go in the order of their names, so each page is rewritten about once. Removals go last, because a key that
+    is empty in between loses its lifetime.
+    """
+    begin = int(changes[0].action == CLEAR or changes[0] == ONLY_IF_ABSENT or continued_time(changes[0]) >= 0)
+    end = len(changes) - (changes[-1].name == EXPIRY)
+    kind, actions = changes[begin].name[:1], dict[bytes, int]()
+    runs: list[list[tuple[bool, bytes, int]]] = []
+    for first in range(begin, end, _SORTED_PER_STEP):
+        part = changes[first : min(end, first + _SORTED_PER_STEP)]
+        for change in part:
+            if change.action != actions.setdefault(change.name, change.action) or change.name[:1] != kind:
+                return None
+        runs.append(sorted([(one.action in _REMOVALS, one.name, place) for place, one in enumerate(part, first)]))
+        yield roots
+    if not layout.can_be_paged(kind) or not set(actions.values()).issubset(_ACTIONS):
+        return None
+    return _chunks(heapq.merge(*runs), size, list(range(begin)), list(range(end, len(changes))))
+
+
+def _chunks(
+    ordered: Iterator[tuple[bool, bytes, int]], size: int, first: list[int], last: list[int]
+) -> Iterator[list[int]]:
+    chunk = first + [place for _, _, place in islice(ordered, size)]
+    while following := [place for _, _, place in islice(ordered, size)]:
+        yield chunk
+        chunk = following
+    yield chunk + last

@@ -1,0 +1,255 @@
+"""`sync` for records that may be paged. It reads only the pages in which they differ.
+
+A merge of very different copies takes many steps, and both copies may change meanwhile. The next merge then starts
+from the result (`Merge`), and looks only at the members that have changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator
+from itertools import chain, islice
+from typing import Final, NamedTuple
+
+from quorate.dynamo.versions.dotted_version_vectors import context_of, sync
+from quorate.dynamo.versions.record_types import Cell, Cells, Record, VersionVector
+from quorate.node.crdt.merge import sync_cells
+from quorate.node.pages import layout, mark_trees, tree
+from quorate.node.pages.adoption import is_builder
+from quorate.node.pages.layout import Named, cells_in, is_paged, paged_in
+from quorate.node.pages.long_edits import LongEdit, scattered_per_step
+from quorate.node.pages.page_set import PageSet
+
+SHORT_MERGE_STEPS: Final = 2
+"""A merge with more must not run in one turn of the event loop."""
+
+Trees = dict[bytes, Cell]
+"""Type → the cell that stands for its tree."""
+_Changes = Iterator[tuple[Named, Named]]
+"""For each step, the cells before and after."""
+
+
+class _Side(NamedTuple):
+    clock: VersionVector
+    trees: Trees
+    new_marks: Cells = ()
+    """The trees of marks that this side gets from the other."""
+
+    @property
+    def roots(self) -> list[bytes]:
+        return [*_roots([self.trees]), *layout.roots_of(self.new_marks)]
+
+    def root(self, kind: bytes) -> bytes:
+        return paged_in(self.trees[kind]).root if kind in self.trees else tree.EMPTY
+
+    def members(self, kind: bytes) -> int:
+        return paged_in(self.trees[kind]).count if kind in self.trees else 0
+
+
+class Merge(NamedTuple):
+    """A finished merge."""
+
+    record: Record
+    sides: tuple[_Side, _Side]
+    trees: Trees
+
+    @property
+    def roots(self) -> list[bytes]:
+        """Of all trees that a later merge needs."""
+        return [*_roots([self.trees]), *self.sides[0].roots, *self.sides[1].roots]
+
+
+def synced(pages: PageSet, left: Record, right: Record, earlier: Merge | None = None) -> Record:
+    """The very object `left`, or else `right`, if the result equals it. Raises `PagesMissing`.
+
+    Copies with the same cells must end with the same bytes, so the result is paged if either side is.
+    """
+    if not is_paged(left) and not is_paged(right):
+        return sync(left, right)
+    steps = merging(pages, left, right, earlier)
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            merge: Merge = end.value
+            return merge.record
+
+
+def caught_up(pages: PageSet, record: Record, result: Record, base: Record, fanout: int) -> Record | None:
+    """`synced` of two records that follow `base`. It costs only what `record` has changed. None: that is too much."""
+    if not is_paged(record) and not is_paged(result):
+        return sync(record, result)
+    old, new = _head_and_sides(pages, base, result, fanout)[2]
+    steps = merging(pages, record, result, Merge(result, (old, new), new.trees))
+    try:
+        for _ in range(SHORT_MERGE_STEPS + 1):
+            next(steps)
+    except StopIteration as end:
+        merge: Merge = end.value
+        return merge.record
+    return None
+
+
+def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) -> Generator[list[bytes], None, Merge]:
+    """The steps of `synced`, if a side is paged. Each yields the roots that the next one needs."""
+    fanout = min([layout.fanout_of(side) for side in (left, right) if is_paged(side)])
+    head, (left_cells, right_cells), sides = _head_and_sides(pages, left, right, fanout)
+    mine, theirs = sides[0].trees, sides[1].trees
+    needed = [*sides[0].roots, *sides[1].roots, *layout.roots_of(mark_trees.trees_in(head.cells))]
+    earlier = _if_valid(earlier, sides, fanout)
+    trees: Trees = {}
+    for kind in sorted({*mine, *theirs}):
+        # The later side usually lacks little, so its tree is the one to edit.
+        base, other = sides[::-1] if context_of(left).time < context_of(right).time else sides
+        top, changes = _plan(pages, kind, base, other, fanout, earlier, sides)
+        edit = LongEdit(pages, top, fanout)
+        for _ in chain(chain.from_iterable(edit.change(*change) for change in changes), edit.settle()):
+            yield [*edit.roots, *_roots([trees]), *needed, *([] if earlier is None else earlier.roots)]
+        if edit.top is not None:
+            trees[kind] = edit.top
+    same = [
+        side
+        for side, cells, own in ((left, left_cells, mine), (right, right_cells, theirs))
+        if (head.clock, head.siblings, head.cells, trees) == (side.clock, side.siblings, cells, own)
+    ]
+    if same:
+        return Merge(max(same, key=is_paged), sides, trees)
+    return Merge(Record(head.clock, head.siblings, layout.joined(head.cells, trees.values())), sides, trees)
+
+
+def _head_and_sides(
+    pages: PageSet, left: Record, right: Record, fanout: int
+) -> tuple[Record, tuple[Cells, Cells], tuple[_Side, _Side]]:
+    """The merge of the cells that are never paged, those cells of each side, and the sides."""
+    (left_cells, mine), (right_cells, theirs) = [layout.split(pages, side.cells, fanout) for side in (left, right)]
+    head = sync(
+        Record(left.clock, left.siblings, mark_trees.without_trees(left_cells)),
+        Record(right.clock, right.siblings, mark_trees.without_trees(right_cells)),
+    )
+    marks = mark_trees.synced_trees(left, right, head.cells)
+    if marks:
+        head = Record(head.clock, head.siblings, layout.joined(head.cells, marks))
+    new = [tuple([cell for cell in marks if cell not in mark_trees.trees_in(own)]) for own in (left_cells, right_cells)]
+    return head, (left_cells, right_cells), (_Side(left.clock, mine, new[0]), _Side(right.clock, theirs, new[1]))
+
+
+def _roots(several: Iterable[Trees]) -> list[bytes]:
+    return [root for trees in several for top in trees.values() for root in layout.roots_of((top,))]
+
+
+def _if_valid(earlier: Merge | None, sides: tuple[_Side, _Side], fanout: int) -> Merge | None:
+    """`earlier`, with its sides in the order of `sides`, if its result stands for members that have not changed.
+
+    That is so if each side knows as much as before of the events that the other one had, and lacks the same marks.
+    """
+    if earlier is None or any(paged_in(top).fanout != fanout for top in earlier.trees.values()):
+        return None
+    for one, other in (earlier.sides, earlier.sides[::-1]):
+        if all(
+            min(now.clock.get(actor, 0), counter) == min(before.clock.get(actor, 0), counter)
+            for now, before, opposite in ((sides[0], one, other), (sides[1], other, one))
+            for actor, counter in opposite.clock.items()
+        ) and None not in _pairs_of_marks((one, other), sides):
+            return earlier._replace(sides=(one, other))
+    return None
+
+
+def _pairs_of_marks(
+    before: tuple[_Side, _Side], now: tuple[_Side, _Side]
+) -> list[list[tuple[bytes, bytes, bytes]] | None]:
+    return [mark_trees.paired_roots(old.new_marks, new.new_marks) for old, new in zip(before, now, strict=True)]
+
+
+def _plan(
+    pages: PageSet,
+    kind: bytes,
+    base: _Side,
+    other: _Side,
+    fanout: int,
+    earlier: Merge | None,
+    sides: tuple[_Side, _Side],
+) -> tuple[Cell | None, _Changes]:
+    """The tree to begin with, and its changes."""
+    for one, rest in ((base, other), (other, base)):
+        # One side was deleted, replaced or is new: no page has to be read.
+        if _knows_all(one, rest, kind) and _knows_none(rest, one, kind):
+            return one.trees.get(kind), iter(())
+    if earlier is not None:
+        roots = [(old.root(kind), now.root(kind)) for old, now in zip(earlier.sides, sides, strict=True)]
+        roots += [one[1:] for marks in _pairs_of_marks(earlier.sides, sides) for one in marks or () if one[0] == kind]
+        return earlier.trees.get(kind), _merged_again(pages, kind, earlier.trees, roots, sides, fanout)
+    for one, rest in ((base, other), (other, base)):
+        # The other side has removed this tree. So only what has changed in it since can stay.
+        removed = mark_trees.first_removed(one.new_marks, kind)
+        if removed and one.members(kind) > 2 * rest.members(kind):
+            roots = [(removed, one.root(kind)), (tree.EMPTY, rest.root(kind))]
+            return None, _merged_again(pages, kind, {}, roots, sides, fanout)
+    if kind not in base.trees:
+        base, other = other, base
+    top: Cell | None = base.trees[kind]
+    if paged_in(base.trees[kind]).fanout != fanout:
+        top = layout.built(pages, layout.cells_since(pages, base.trees[kind]), fanout)
+    return top, _differences(pages, kind, base, other, fanout)
+
+
+def _knows_all(side: _Side, owner: _Side, kind: bytes) -> bool:
+    """True if `side` has seen every cell in the tree of `owner`."""
+    writers = paged_in(owner.trees[kind]).writers if kind in owner.trees else ()
+    return all(side.clock.get(actor, 0) >= owner.clock[actor] for actor, _, _ in writers)
+
+
+def _knows_none(side: _Side, owner: _Side, kind: bytes) -> bool:
+    """True if it has seen none of them. All cells of a builder are from its last event (`adoption`)."""
+    writers = paged_in(owner.trees[kind]).writers if kind in owner.trees else ()
+    return all(side.clock.get(actor, 0) < (owner.clock[actor] if is_builder(actor) else 1) for actor, _, _ in writers)
+
+
+def _differences(pages: PageSet, kind: bytes, base: _Side, other: _Side, fanout: int) -> _Changes:
+    pairs = tree.differences(pages, base.root(kind), other.root(kind))
+    while step := list(islice(pairs, scattered_per_step(fanout))):
+        before: Named = {}
+        after: Named = {}
+        for mine, theirs in step:
+            held, offered = cells_in(mine) if mine else (), cells_in(theirs) if theirs else ()
+            name = (held or offered)[0].name
+            before[name], after[name] = held, _standing(held, base.clock, offered, other.clock)
+        yield before, _with_marks(pages, after, base, other)
+
+
+def _merged_again(
+    pages: PageSet,
+    kind: bytes,
+    result: Trees,
+    roots: list[tuple[bytes, bytes]],
+    sides: tuple[_Side, _Side],
+    fanout: int,
+) -> _Changes:
+    """The changes of `result`, which is right for all members in which no pair of `roots` differs."""
+    left, right = sides
+    done: set[bytes] = set()
+    for old, now in roots:
+        pairs = tree.differences(pages, old, now)
+        while names := [row[0] for one, two in islice(pairs, scattered_per_step(fanout)) if (row := one or two)]:
+            names = [name for name in names if name not in done]
+            done.update(names)
+            before, mine, theirs = [
+                layout.named(pages, trees[kind], names) if kind in trees else {}
+                for trees in (result, left.trees, right.trees)
+            ]
+            after = {
+                name: _standing(mine.get(name, ()), left.clock, theirs.get(name, ()), right.clock) for name in names
+            }
+            yield {name: before.get(name, ()) for name in names}, _with_marks(pages, after, left, right)
+
+
+def _with_marks(pages: PageSet, merged: Named, one: _Side, other: _Side) -> Named:
+    """`merged`, in which the sums that only one side has get the marks that only the other has."""
+    merged.update(mark_trees.marked(pages, merged, one.new_marks, other.clock))
+    merged.update(mark_trees.marked(pages, merged, other.new_marks, one.clock))
+    return merged
+
+
+def _standing(held: Cells, clock: VersionVector, offered: Cells, other_clock: VersionVector) -> Cells:
+    if held and offered:
+        return sync_cells(Record(clock, [], held), Record(other_clock, [], offered))
+    known = other_clock if held else clock
+    return tuple([cell for cell in held or offered if known.get(cell.actor, 0) < cell.counter])

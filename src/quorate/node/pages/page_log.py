@@ -1,0 +1,148 @@
+"""The log of one key's latest pages.
+
+A write changes one row in each of up to ten pages, and the next write replaces most of them again. So a key that is
+written often gets one small *entry* for each write, with a patch for each new page. Only the pages that are still
+needed some seconds later are built and stored (`node.pages.replica.writer`).
+
+An entry has the number of its pages in one byte, their ids, and a MessagePack list of their patches. The base of a
+patch is in an earlier entry, or it is stored. A page that was built is checked against its id.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from quorate.node.pages.page_set import ID_BYTES, PAGES, Edit, Made, id_of, patched
+
+LOGS: Final = PAGES + b"\xfe"
+"""Entries lie above all pages."""
+LOGS_END: Final = PAGES + b"\xff"
+ENTRY_PAGES_MAX: Final = 64
+_NUMBER_BYTES: Final = 8
+_WHOLE_EVERY: Final = 32
+"""One page in so many is logged whole, so that a page is never built from a long chain of patches."""
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_list: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+_decode_patch: Final = msgspec.msgpack.Decoder(tuple[bytes, list[Edit]]).decode
+
+Find = Callable[[bytes], bytes | None]
+"""Id → the encoded page."""
+
+
+def log_prefix(key: bytes) -> bytes:
+    """Of the entries of a storage key."""
+    return LOGS + len(key).to_bytes(2, "big") + key
+
+
+def entry_key(key: bytes, number: int) -> bytes:
+    return log_prefix(key) + number.to_bytes(_NUMBER_BYTES, "big")
+
+
+def split_entry_key(stored_key: bytes) -> tuple[bytes, int]:
+    """The storage key and the number."""
+    return stored_key[len(LOGS) + 2 : -_NUMBER_BYTES], int.from_bytes(stored_key[-_NUMBER_BYTES:], "big")
+
+
+def entry_of(ids: list[bytes], pages: list[Made]) -> bytes:
+    """Of at most `ENTRY_PAGES_MAX` pages."""
+    patches: list[object] = []
+    for place, made in enumerate(pages):
+        if made.base and ids[place][-1] % _WHOLE_EVERY:
+            patches.append((made.base, made.edits))
+        else:
+            patches.append((b"", [(0, 0, made.encoded)]))
+    return b"".join([len(ids).to_bytes(1, "big"), *ids, _encode(patches)])
+
+
+def ids_in(entry: bytes) -> list[bytes]:
+    end = min(1 + entry[0] * ID_BYTES, len(entry) - ID_BYTES + 1) if entry else 0
+    return [entry[at : at + ID_BYTES] for at in range(1, end, ID_BYTES)]
+
+
+def pages_in(entry: bytes, find: Find) -> dict[bytes, bytes]:
+    """The pages of one entry whose bases `find` has, by id."""
+    log, ids = PageLog(), ids_in(entry)
+    log.add(0, entry, ids)
+    return {page: encoded for page in ids if (encoded := log.built(page, find))}
+
+
+def _nothing(page: bytes) -> None:
+    return None
+
+
+class Entry:
+    __slots__ = ("encoded", "number")
+
+    def __init__(self, number: int, encoded: bytes) -> None:
+        self.number = number
+        self.encoded = encoded
+
+    def patch_of(self, page: bytes) -> tuple[bytes, list[Edit]]:
+        """Its base, which is empty for a whole page, and its edits. Raises `msgspec.DecodeError`."""
+        encoded = self.encoded
+        place, patches = (encoded.find(page, 1) - 1) // ID_BYTES, _decode_list(encoded[1 + encoded[0] * ID_BYTES :])
+        if place >= len(patches):
+            raise msgspec.DecodeError("the entry has fewer patches than ids")
+        return _decode_patch(patches[place])
+
+
+class PageLog:
+    """Of one key."""
+
+    __slots__ = ("entries", "needed", "pages", "sealed")
+
+    def __init__(self) -> None:
+        self.entries: list[Entry] = []
+        """The oldest first."""
+        self.pages: dict[bytes, Entry] = {}
+        """Id → the first entry that has the page."""
+        self.sealed = 0
+        """Entries with lower numbers are about to be removed."""
+        self.needed: dict[bytes, None] = {}
+        """These must be stored before any entry is removed, and so must the logged pages below them."""
+
+    def add(self, number: int, encoded: bytes, ids: list[bytes]) -> None:
+        entry = Entry(number, encoded)
+        self.entries.append(entry)
+        for page in ids:
+            if self.pages.setdefault(page, entry) is not entry:
+                self.use(page)
+
+    def use(self, page: bytes) -> None:
+        """The tree below `page` outlasts the sealed entries."""
+        entry = self.pages.get(page)
+        if entry is not None and entry.number < self.sealed:
+            self.needed[page] = None
+
+    def need(self, page: bytes) -> None:
+        """The tree below `page` outlasts all entries."""
+        if page in self.pages:
+            self.needed[page] = None
+
+    def built(self, page: bytes, stored: Find, cached: Find = _nothing) -> bytes | None:
+        """A logged page. None: an entry is damaged, or a base is missing."""
+        chain: list[list[Edit]] = []
+        base, entry = page, self.pages[page]
+        while True:
+            try:
+                base, edits = entry.patch_of(base)
+            except msgspec.DecodeError:
+                return None
+            chain.append(edits)
+            encoded = cached(base) if base else b""
+            if encoded is not None:
+                break
+            earlier = self.pages.get(base)
+            if earlier is None or earlier.number >= entry.number:  # A stored page may have come back later.
+                encoded = stored(base)
+                break
+            entry = earlier
+        if encoded is None:
+            return None
+        for edits in reversed(chain):
+            encoded = patched(encoded, edits)
+        return encoded if id_of(encoded) == page else None

@@ -1,0 +1,263 @@
+"""Pages, and the set of them that one operation works with.
+
+A page is a list of rows in the order of their keys. It is immutable, and its id is its level and a hash of its bytes.
+So the id is also its checksum, and a copy from any node or cache is as good as any other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from typing import Final
+
+import msgspec
+from xxhash import xxh3_128_digest
+
+from quorate.dynamo.versions.record_types import Cell
+from quorate.node.pages.incremental_write import Rehearsal
+from quorate.node.pages.missing import PagesMissing
+
+Row = tuple[bytes, bytes, int, int, int]
+"""(key, item, count, oldest, newest). In a leaf, the item is a value. In other pages it is the id of a child, with
+that child's last key, the number of leaf rows below it, and their range of HLC times."""
+Rows = list[Row]
+Edit = tuple[int, int, bytes]
+"""Where a part of an encoded page begins and ends, and the bytes that replace it."""
+Selected = tuple[Cell, Cell | None]
+"""The cells that stand for a tree, and for a selection from it (`selections`). None: that is empty."""
+Selections = dict[tuple[bytes, Hashable], Selected]
+"""By type and `Selection`."""
+
+PAGES: Final = b"\xff\xff\xff"
+ID_BYTES: Final = 16
+LEAF: Final = 255
+"""The first byte of a leaf's id. Each level above has one less, so parents sort before their children."""
+
+_BYTES: Final = [bytes([number]) for number in range(256)]
+_EDITS_MAX: Final = 8
+"""Of one patch."""
+_NO_EDITS: Final[list[Edit]] = []
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(tuple[int, Rows]).decode
+
+
+class Made:
+    """A new page."""
+
+    __slots__ = ("base", "children", "edits", "encoded", "rows")
+
+    def __init__(self, rows: Rows, encoded: bytes) -> None:
+        self.rows = rows
+        self.encoded = encoded
+        self.children: list[bytes] | None = None
+        """Those that are not in stored trees. None: any child may be new."""
+        self.base = b""
+        """The page of a stored tree that `edits` turn into this one; empty: there is none."""
+        self.edits = _NO_EDITS
+
+
+def id_of(encoded: bytes) -> bytes:
+    """The id of any bytes. Those of a page begin with an array header and the level, which is below 128."""
+    return _BYTES[LEAF - (encoded[1] if len(encoded) > 1 else 0)] + xxh3_128_digest(encoded)[: ID_BYTES - 1]
+
+
+def is_page(encoded: bytes) -> bool:
+    """Tells a page from a record, whose second byte begins a map."""
+    return len(encoded) > 1 and encoded[1] < 0x80
+
+
+def rows_in(encoded: bytes) -> Rows:
+    """Raises `msgspec.DecodeError` if it is no page."""
+    level, rows = _decode(encoded)
+    if not rows or level != encoded[1]:
+        raise msgspec.DecodeError("no page: it is empty, or has an impossible level")
+    return rows
+
+
+def children_in(encoded: bytes) -> list[bytes]:
+    """The ids that an encoded page names. Raises `msgspec.DecodeError`."""
+    below = id_of(encoded)[0] + 1
+    children = [] if below > LEAF else [row[1] for row in rows_in(encoded)]
+    if any(len(child) != ID_BYTES or child[0] != below for child in children):
+        raise msgspec.DecodeError("no page: its children are not one level below it")
+    return children
+
+
+def _edits_of(encoded: bytes, rows: Rows, place: int, new: Rows) -> list[Edit] | None:
+    """What puts `new` in place of the row at `place` in the encoded page of `rows`. None: that row is not found.
+
+    Encoding all rows again would take several times as long, because they lie scattered in memory.
+    """
+    old = _encode(rows[place])
+    at = encoded.rfind(old)  # On rows, which resemble each other, `find` is several times slower.
+    end = at + len(old)
+    if at < 0 or encoded.rfind(old, 0, end - 1) >= 0:  # A key or a value may look like a row.
+        return None
+    if len(new) == 1:
+        return [(at, end, _encode(new[0]))]
+    head_end, head = 2 + len(_array_header(len(rows))), _array_header(len(rows) - 1 + len(new))
+    return [(at, end, b"".join([_encode(row) for row in new])), (2, head_end, head)]
+
+
+def patched(encoded: bytes, edits: list[Edit]) -> bytes:
+    for begin, end, new in edits:
+        encoded = b"".join([encoded[:begin], new, encoded[end:]])
+    return encoded
+
+
+def _array_header(count: int) -> bytes:
+    """As in MessagePack."""
+    if count < 16:
+        return _BYTES[0x90 + count]
+    return b"\xdc" + count.to_bytes(2, "big") if count < 1 << 16 else b"\xdd" + count.to_bytes(4, "big")
+
+
+def _nothing(page: bytes) -> None:
+    return None
+
+
+def _ignore(key: bytes, root: bytes) -> None:
+    pass
+
+
+class PageSet:
+    """The pages of one key that `load` finds, and those that were made or fetched since. Nothing is stored by this."""
+
+    __slots__ = (
+        "_cached",
+        "_load",
+        "_on_read",
+        "backlog",
+        "fetched",
+        "fetched_bytes",
+        "key",
+        "made",
+        "misses",
+        "rehearsal",
+        "rehearses",
+        "replaced",
+        "roots",
+        "selections",
+        "shown",
+        "sources",
+    )
+
+    def __init__(
+        self,
+        key: bytes = b"",
+        load: Callable[[bytes], Rows | None] = _nothing,
+        cached: Callable[[bytes], bytes | None] = _nothing,
+        on_read: Callable[[bytes, bytes], None] = _ignore,
+    ) -> None:
+        """`cached` gives an encoded page if that costs nothing. `on_read(key, root)`: one of `roots` is in use."""
+        self.key = key
+        """The storage key."""
+        self._load = load
+        self._cached = cached
+        self._on_read = on_read
+        self.made: dict[bytes, Made] = {}
+        """By id."""
+        self.replaced: list[bytes] = []
+        """Other pages, of which a changed copy was made. They will probably not be read again."""
+        self.sources: dict[bytes, None] = {}
+        """The roots of the stored trees that they were made from."""
+        self.shown: list[bytes] = []
+        """Roots that a reader was given. Their pages are needed even if a later write has replaced them."""
+        self.roots: list[bytes] = []
+        """Of the stored trees that a reader began with."""
+        self.fetched: dict[bytes, Rows] = {}
+        self.fetched_bytes = 0
+        self.misses = 0
+        """How often pages had to be fetched."""
+        self.backlog: dict[bytes, Row | None] | None = None
+        """While this is set, edits of a sorted set's order by score are only added to it (`long_edits`)."""
+        self.rehearsal: Rehearsal | None = None
+        """Of the write that is about to run."""
+        self.rehearses = False
+        """A long write of a register raises `Unrehearsed` if it has no rehearsal."""
+        self.selections: Selections | None = None
+        """Those that were made for this operation. None: it cannot wait for any, so each takes one step."""
+
+    def find(self, page: bytes) -> Rows | None:
+        made = self.made.get(page)
+        if made is not None:
+            return made.rows
+        if self.roots and page in self.roots:
+            self._on_read(self.key, page)
+        return (self.fetched.get(page) if self.fetched else None) or self._load(page)
+
+    def get(self, page: bytes) -> Rows:
+        rows = self.find(page)
+        if rows is None:
+            raise PagesMissing(self, [page])
+        return rows
+
+    def get_all(self, ids: Sequence[bytes]) -> Iterator[Rows]:
+        """As `get`, but the error names all that are missing, so that one round trip fetches them."""
+        for at, page in enumerate(ids):
+            rows = self.find(page)
+            if rows is None:
+                raise PagesMissing(self, [one for one in ids[at:] if self.find(one) is None])
+            yield rows
+
+    def add(self, level: int, rows: Rows) -> Row:
+        """Make a page. Returns the row that names it in its parent."""
+        return row_of(self.make(Made(rows, _encode((level, rows)))), rows)
+
+    def make(self, made: Made) -> bytes:
+        """Returns its id."""
+        page = id_of(made.encoded)
+        self.made[page] = made
+        return page
+
+    def make_changed(self, page: bytes, rows: Rows, place: int, new: Rows) -> tuple[bytes, Rows]:
+        """Make a copy of the `page` of `rows`, with `new` in place of one row. Returns its id and its rows."""
+        level, earlier = LEAF - page[0], self.made.get(page)
+        after = rows.copy()
+        if len(new) == 1:
+            after[place] = new[0]
+        else:
+            after[place : place + 1] = new
+        before = self._cached(page) if earlier is None else earlier.encoded
+        edits = None if before is None else _edits_of(before, rows, place, new)
+        made = Made(after, _encode((level, after)) if before is None or edits is None else patched(before, edits))
+        if earlier is None:
+            self.replaced.append(page)
+            made.children = [row[1] for row in new] if level else None
+            if edits is not None:
+                made.base, made.edits = page, edits
+        else:
+            if level and earlier.children is not None:
+                old = rows[place][1]
+                made.children = [child for child in earlier.children if child != old] + [row[1] for row in new]
+            if edits is not None and earlier.base and len(earlier.edits) + len(edits) <= _EDITS_MAX:
+                made.base, made.edits = earlier.base, earlier.edits + edits
+        return self.make(made), after
+
+    def made_below(self, roots: Iterable[bytes]) -> list[bytes]:
+        """The ids of the new pages of these trees, children before their parents."""
+        found: dict[bytes, None] = {}
+        waiting = list(roots)
+        while waiting:
+            page = waiting.pop()
+            made = self.made.get(page)
+            if made is not None and page not in found:
+                found[page] = None
+                if page[0] != LEAF:
+                    waiting += [row[1] for row in made.rows] if made.children is None else made.children
+        return sorted(found, reverse=True)
+
+    def retain(self, roots: Iterable[bytes]) -> None:
+        """Forget the pages that were made and belong to none of these trees."""
+        self.made = {page: self.made[page] for page in self.made_below(roots)}
+        self.replaced = []
+
+
+def page_key(key: bytes, page: bytes = b"") -> bytes:
+    """Where a page of a storage key lies among the records: above all partitions. Without `page`, their prefix."""
+    return PAGES + len(key).to_bytes(2, "big") + key + page
+
+
+def row_of(page: bytes, rows: Rows) -> Row:
+    _, _, counts, oldest, newest = zip(*rows, strict=True)
+    return (rows[-1][0], page, sum(counts), min(oldest), max(newest))

@@ -1,0 +1,411 @@
+"""Writes of paged records. The rules for cells (`core.causality`) run on an *excerpt*, and know nothing of pages.
+
+An excerpt is an ordinary record with the lifetime, the marks, and the cells that the write names. For all other cells
+of a type it has two *stand-ins*, as old as the oldest and the newest of them. So the rules see whether the key lives
+and which type it has, and what they do to the stand-ins is then done to the cells that these stand for.
+It has no trees of marks (`mark_trees`), because the sums already have their marks from those.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import islice
+from operator import attrgetter
+from typing import Final
+
+from quorate.base.errors import CallerError
+from quorate.base.limits import PAGE_BYTES_MAX
+from quorate.dynamo.versions.actor import ACTOR_MAX
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Cell, Cells, Lifetime, Mark, Paged, Record
+from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS, Rules
+from quorate.node.crdt.changes import ADD, ADOPT, ASSIGN, CLEAR, EXCHANGE, REMOVE, Change
+from quorate.node.crdt.elements import EXPIRY, LATEST, SORTED_SET, cells_of_type, value_cells
+from quorate.node.crdt.events import PILED_UP_MAX, CellEvent
+from quorate.node.crdt.sums import mark_cells, marks_in, may_drop_marks, require_room_for_marks
+from quorate.node.crdt.writes import CellWrite
+from quorate.node.expiry.key_epochs import generation_of
+from quorate.node.pages import adoption, layout, mark_trees, tree
+from quorate.node.pages.layout import Named, can_be_paged, hidden_before, is_paged, paged_in
+from quorate.node.pages.long_edits import scattered_per_step
+from quorate.node.pages.page_set import PageSet
+from quorate.node.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
+
+_name: Final = attrgetter("name")
+_SMALL: Final = 256
+"""A cell with more bytes counts as several."""
+
+
+def paged_if_large(pages: PageSet, record: Record, fanout: int, changes: Iterable[Change] | None = None) -> Record:
+    """`changes`: all that is new in a record that was small before. `fanout` 0: it stays as it is."""
+    if not fanout or len(record.cells) < 3 or is_paged(record):
+        return record
+    cells_max = fanout * fanout // 8  # 128, unless a test has chosen small pages.
+    if len(record.cells) <= cells_max:
+        # Adding up all sizes would slow down every write of a small collection.
+        if changes is not None and not any(map(_is_large, changes)):
+            return record
+        if layout.size_of(record.cells) <= cells_max * _SMALL:
+            return record
+    known = len(pages.made)
+    others, trees = layout.split(pages, record.cells, fanout)
+    refuse_oversized_pages(pages, known)
+    return Record(record.clock, record.siblings, layout.joined(others, trees.values())) if trees else record
+
+
+def _is_large(change: Change) -> bool:
+    return len(change.name) + (len(change.value) if isinstance(change.value, bytes) else 0) > _SMALL
+
+
+def refuse_oversized_pages(pages: PageSet, known: int) -> None:
+    """Only names that were chosen for their hashes make a page too large to send. `known`: pages made before."""
+    count = len(pages.made) - known
+    for made in islice(reversed(pages.made.values()), count) if known else pages.made.values():
+        if len(made.encoded) > PAGE_BYTES_MAX:
+            raise CallerError(f"these members would make a page of more than {PAGE_BYTES_MAX} bytes; use other names")
+
+
+class Excerpt:
+    """Of one record, or of several copies of a key. Then it also has the first cells in which they differ, and the
+    stand-ins of all copies are those of the first."""
+
+    def __init__(
+        self,
+        pages: PageSet,
+        records: Sequence[Record],
+        changes: Iterable[Change],
+        actor: Actor,
+        now_ms: int,
+        rules: Rules,
+    ) -> None:
+        """At least one of `records` is paged. `actor` makes `changes` to the first. Raises `PagesMissing`."""
+        self._pages = pages
+        self._now_ms = now_ms
+        self._actor = actor
+        self._rules = rules
+        self._cells = records[0].cells
+        self._mark_trees: Cells = ()
+        self._staying_marks: Cells = ()
+        self._floor: list[Mark] = []
+        self._fanout = 0
+        self._trees: dict[bytes, Cell] = {}
+        self._named: dict[bytes, Named] = {}
+        self._stand_ins: dict[bytes, Cells] = {}
+        self._is_plain = False
+        self.records: list[Record] = []
+        """The excerpt of each."""
+        self.beside = (0, 0)
+        """How many members and bytes the record has more than its excerpt."""
+        self.size_bytes = -1
+        """Of the members in the first excerpt; -1: not known."""
+        wanted = list(changes)
+        if len(records) == 1 and _is_plain(records[0], wanted, now_ms):
+            self._cut_plain(records[0], wanted)
+        else:
+            self._cut(records, wanted)
+
+    def _cut_plain(self, record: Record, changes: list[Change]) -> None:
+        """A shortcut for `_cut`: there is one tree, and neither marks nor times play a part."""
+        head, top = self._cells
+        kind, paged, names = top.name, paged_in(top), {change.name for change in changes}
+        named = layout.named(self._pages, top, names if len(names) == 1 else sorted(names))
+        self._is_plain, self._fanout = True, paged.fanout
+        self._trees[kind], self._named[kind] = top, named
+        self._stand_ins[kind] = stand_ins = self._stand_ins_for(top, names, False)
+        shown = list(stand_ins)
+        for cells in named.values():
+            shown += cells
+        shown.sort(key=_name)
+        self.records.append(Record(record.clock, record.siblings, (head, *shown)))
+        self.size_bytes = layout.size_of(shown)
+        self.beside = (paged.count - len(shown), paged.size_bytes - self.size_bytes)
+
+    def _cut(self, records: Sequence[Record], wanted: list[Change]) -> None:
+        pages, actor, now_ms, rules = self._pages, self._actor, self._now_ms, self._rules
+        self._mark_trees = mark_trees.trees_in(self._cells)
+        if held := self._mark_trees:
+            self._staying_marks, self._floor = mark_trees.without_old(held, now_ms, rules.in_touch_ms(now_ms))
+        self._fanout = layout.fanout_of(next(record for record in records if is_paged(record)))
+        parts = [layout.split(pages, record.cells, self._fanout) for record in records]
+        self._trees = parts[0][1]
+        names = self._names(records, [trees for _, trees in parts], wanted, actor, rules)
+        for kind, top in self._trees.items():
+            sums: Named = {} if rules.linear else self._sums_to_mark(top, wanted, actor)
+            self._named[kind] = {**self._read(top, names.difference(sums)), **sums}
+            names.update(sums)
+        if marked := self._marked_names(records, actor, rules.linear).difference(names):
+            for kind, top in self._trees.items():
+                self._named[kind].update(self._read(top, marked))
+            names.update(marked)
+        exact = len(records) > 1 or not _is_regular(records[0], now_ms)
+        self._stand_ins = {kind: self._stand_ins_for(top, names, exact) for kind, top in self._trees.items()}
+        stand_ins = [cell for cells in self._stand_ins.values() for cell in cells]
+        for record, (others, trees) in zip(records, parts, strict=True):
+            found = self._named if trees is self._trees else {k: self._read(top, names) for k, top in trees.items()}
+            cells = [cell for named in found.values() for group in named.values() for cell in group]
+            head = mark_trees.without_trees(others)
+            self.records.append(Record(record.clock, record.siblings, layout.joined(head, cells + stand_ins)))
+        tops = list(map(paged_in, self._trees.values()))
+        shown = [cell for cell in self.records[0].cells if can_be_paged(cell.name)]
+        self.beside = (
+            sum([top.count for top in tops]) - len(shown),
+            sum([top.size_bytes for top in tops]) - layout.size_of(shown),
+        )
+
+    def _names(
+        self,
+        records: Sequence[Record],
+        trees: list[dict[bytes, Cell]],
+        changes: list[Change],
+        actor: Actor,
+        rules: Rules,
+    ) -> set[bytes]:
+        names = {change.name for change in changes}
+        for own in trees[1:]:
+            for kind in sorted({*own, *self._trees}):
+                roots = [paged_in(side[kind]).root if kind in side else tree.EMPTY for side in (self._trees, own)]
+                pairs = islice(tree.differences(self._pages, roots[0], roots[1]), scattered_per_step(self._fanout))
+                names.update([row[0] for pair in pairs for row in pair if row])
+        if rules.apart_since_ms and not rules.linear:
+            found = generation_of(records[0], self._now_ms)
+            for top in self._trees.values():
+                if not found.lives and paged_in(top).oldest < found.previous:
+                    names.update(self._piled_up(top, found.previous, names))
+        return names
+
+    def _marked_names(self, records: Sequence[Record], actor: Actor, linear: bool) -> set[bytes]:
+        """The members that the write needs for the record's marks. Each may lie in a page of its own."""
+        marks = [mark for record in records for mark in marks_in(record.cells)]
+        if marks and len(records) == 1 and not linear:
+            written = [cell for named in self._named.values() for group in named.values() for cell in group]
+            if not may_drop_marks(records[0].cells, written, self._now_ms):
+                since = generation_of(records[0], self._now_ms).since
+                marks = [mark for mark in marks if mark.actor == actor or (not mark.reset and mark.time < since)]
+        return {mark.name for mark in marks}
+
+    def _piled_up(self, top: Cell, before: int, names: set[bytes]) -> list[bytes]:
+        """Other members of older generations. During a partition, a write counts them to choose which stay."""
+        found: list[bytes] = []
+        for rows in tree.leaves(self._pages, paged_in(top).root, tree.EMPTY, Selection(before=before).may_be_below):
+            found += [row[0] for row in rows if row[3] < before and row[0] not in names]
+            if len(found) > PILED_UP_MAX:
+                break
+        return found
+
+    def _sums_to_mark(self, top: Cell, changes: list[Change], actor: Actor) -> Named:
+        """A reset or a new lifetime leaves a mark for each sum of another actor (`node.crdt.sums`)."""
+        count = foreign_sums(top, actor) if any(map(_marks_all_sums, changes)) else 0
+        if not count or self._is_kept_as_marks(top):
+            return {}
+        require_room_for_marks(count)
+        found = selected(self._pages, top, of_foreign_sums(top, actor))
+        return {} if found is None else layout.by_name(layout.cells_since(self._pages, found))
+
+    def _is_kept_as_marks(self, top: Cell) -> bool:
+        count = foreign_sums(top, self._actor)
+        return mark_trees.is_kept_as_marks(top, count, self._staying_marks, self._cells)
+
+    def _read(self, top: Cell, names: set[bytes]) -> Named:
+        return layout.named(self._pages, top, sorted([name for name in names if name[:1] == top.name]))
+
+    def _stand_ins_for(self, top: Cell, names: set[bytes], exact: bool) -> Cells:
+        """Unless they are `exact`, there is one, with the time of the whole tree."""
+        paged, named = paged_in(top), self._named[top.name]
+        if len(named) == paged.count:
+            return ()
+        times = [top.time]
+        if exact:
+            times = tree.times_without(self._pages, paged.root, named)
+        cells: list[Cell] = []
+        number = 0
+        while len(cells) < len(times):
+            name = b"%b%d" % (top.name, number)
+            number += 1
+            if name not in names:
+                cells.append(Cell(name, ACTOR_MAX, 1, times[len(cells)]))
+        return tuple(cells)
+
+    def whole(self, write: CellWrite, built_on: Record) -> Record:
+        """The whole record after a write on the excerpt `built_on`. Raises `PagesMissing`, `CallerError`."""
+        pages, known = self._pages, len(self._pages.made)
+        marks = self.mark_trees_after(write.event, built_on) if write.changed else self._mark_trees
+        excerpt = write.result()
+        if self._is_plain and not marks and (plain := self._whole_if_plain(excerpt)) is not None:
+            refuse_oversized_pages(pages, known)
+            return plain
+        values = tuple([cell for cell in excerpt.cells if can_be_paged(cell.name)])
+        trees = []
+        for kind in sorted({cell.name[:1] for cell in values}):
+            cells, stand_ins = cells_of_type(values, kind), self._stand_ins.get(kind, ())
+            kept = [cell for cell in stand_ins if cell in cells]
+            after = layout.by_name([cell for cell in cells if cell not in kept])
+            top, before = self._trees.get(kind), self._named.get(kind, {})
+            if top is None or not kept:
+                top, before = None, {}
+            elif len(kept) < len(stand_ins) or write.event.gap[1]:
+                selection = self._staying(built_on, write.event)
+                top = selected(pages, top, selection)
+                if kind == SORTED_SET and pages.backlog is not None:
+                    pages.backlog.clear()  # The order of a selection is complete.
+                before = layout.by_name([cell for group in before.values() for cell in selection.of(group)])
+            trees.append(layout.changed(pages, top, before, after, self._fanout))
+        others, marks = self._with_fewer_marks(excerpt, marks, write.event)
+        refuse_oversized_pages(pages, known)
+        if not marks and sum([paged_in(top).size_bytes for top in trees if top]) <= self._fanout * layout.CELL_BYTES:
+            cells = tuple([cell for top in trees if top for cell in layout.cells_since(pages, top)])
+            return Record(excerpt.clock, excerpt.siblings, layout.joined(others, cells))
+        return Record(excerpt.clock, excerpt.siblings, layout.joined(others, [*marks, *trees]))
+
+    def _whole_if_plain(self, excerpt: Record) -> Record | None:
+        """A shortcut for `whole`. None: the write has left marks, or the collection may have become small."""
+        top, cells = self._cells[1], excerpt.cells
+        kind = top.name
+        stand_ins = self._stand_ins[kind]
+        if not stand_ins or self.beside[1] <= self._fanout * layout.CELL_BYTES or cells[0].name != LATEST:
+            return None
+        after: Named = {}
+        for cell in cells[1:]:
+            name = cell.name
+            if not name.startswith(kind):
+                return None
+            after[name] = (*after[name], cell) if name in after else (cell,)
+        if after.pop(stand_ins[0].name, None) != stand_ins:
+            return None
+        changed = layout.changed(self._pages, top, self._named[kind], after, self._fanout)
+        assert changed is not None, "the members that the stand-in stands for stay"
+        return Record(excerpt.clock, excerpt.siblings, (cells[0], changed))
+
+    def mark_trees_after(self, event: CellEvent, built_on: Record) -> Cells:
+        """Call it before the event's `result`, to which it may add a mark. Raises `CallerError`."""
+        if not event.merges:
+            return ()
+        event.seen_marks += self._floor
+        if not event.cleared and not (event.sets_lifetime and event.expiry_ms):
+            return self._staying_marks
+        found = generation_of(built_on, event.now_ms)
+        if not event.cleared and not found.lives:
+            return self._staying_marks
+        tops, dot = filter(self._is_kept_as_marks, self._trees.values()), (event.actor, event.counter)
+        new = [mark_trees.kept_as_marks(top, built_on.clock, dot, event.time, event.cleared) for top in tops]
+        return mark_trees.with_new(
+            self._staying_marks, new, found.since if found.lives else found.previous or event.time
+        )
+
+    def _with_fewer_marks(self, excerpt: Record, trees: Cells, event: CellEvent) -> tuple[list[Cell], Cells]:
+        """The cells that are never paged, and the trees of marks. Marks that crowd the record move into a tree."""
+        others = [cell for cell in excerpt.cells if not can_be_paged(cell.name)]
+        marks, dot = mark_cells(excerpt.cells), (event.actor, event.counter)
+        if not marks or len(marks) <= mark_trees.marks_max(self._fanout):
+            return others, trees
+        new: dict[bytes, dict[Cell, Mark]] = {}
+        for cell in marks:
+            mark = cell.value
+            is_new = cell.counter == event.counter and cell.actor == event.actor
+            if is_new and isinstance(mark, Mark) and self._has_removed(mark, excerpt.cells):
+                new.setdefault(mark.name[:1], {})[cell] = mark
+        for moved in new.values():
+            trees = mark_trees.with_removals(self._pages, trees, list(moved.values()), dot, event.time, self._fanout)
+            others = [cell for cell in others if cell not in moved]
+        return others, trees
+
+    def _has_removed(self, mark: Mark, after: Cells) -> bool:
+        """True if `mark` is a reset, and the write has removed its run."""
+        is_named = mark.name in self._named.get(mark.name[:1], ())
+        return mark.reset and is_named and mark_trees.has_ended(mark, after)
+
+    def _staying(self, built_on: Record, event: CellEvent) -> Selection:
+        """The cells that stay if a write has dropped some generations."""
+        found = generation_of(built_on, self._now_ms)
+        return Selection(found.since if found.lives else event.keeps_from, gap=event.gap)
+
+
+class RecordWrite:
+    """A write of cells on a record of either form. Apply `changes` to `cells`, and then call `result`."""
+
+    __slots__ = ("_adoption", "_changes", "_excerpt", "_fanout", "_pages", "_rehearsed", "cells")
+
+    def __init__(
+        self,
+        pages: PageSet,
+        record: Record | None,
+        changes: Sequence[Change],
+        event: tuple[Actor, int, int],
+        rules: Rules,
+        fanout: int,
+        size_bytes: int = -1,
+    ) -> None:
+        """`event`: its actor, its HLC time, and the time in milliseconds. `fanout` 0: a record that is not paged stays
+        so. Raises `PagesMissing`, `CallerError`."""
+        self._pages, self._changes, self._fanout = pages, changes, fanout
+        self._excerpt = None
+        self._adoption: adoption.Adoption | None = None
+        actor, time, now_ms = event
+        if len(changes) > 1 and changes[1].action == ADOPT:
+            self._adoption = adoption.checked(changes[1], record)
+            if self._adoption.top is not None:
+                time = max(time, self._adoption.top.time + 1)
+            elif self._adoption.seen is not None and _may_be_prolonged(record, now_ms, rules):
+                raise CallerError(adoption.HAS_CHANGED)  # The move then removes only the members that it has read.
+        self._rehearsed: Record | None = None
+        rehearsal = pages.rehearsal
+        if rehearsal is not None and rehearsal.fits(record, changes, actor, rules.linear):
+            _, time, now_ms = rehearsal.event
+            empty = Record({} if record is None else record.clock, [])
+            self._rehearsed = rehearsal.result or record or empty
+            self.cells = CellWrite(empty, actor, time, now_ms, rules)
+            self.cells.rehearsed, self.cells.changed = rehearsal.outcomes, rehearsal.result is not None
+        elif record is not None and is_paged(record):
+            self._excerpt = excerpt = Excerpt(pages, [record], changes, actor, now_ms, rules)
+            self.cells = CellWrite(excerpt.records[0], actor, time, now_ms, rules, excerpt.size_bytes, excerpt.beside)
+        else:
+            self.cells = CellWrite(record, actor, time, now_ms, rules, size_bytes, (0, 0) if self._fanout else None)
+
+    def result(self) -> Record:
+        """Raises `PagesMissing`, `CallerError`."""
+        if self._rehearsed is not None:
+            return self._rehearsed
+        if self._adoption is not None and self._adoption.top is not None:
+            return self._adopted(self._adoption.top, self._adoption.counter)
+        if self._excerpt is None:
+            return paged_if_large(self._pages, self.cells.result(), self._fanout, self._changes)
+        return self._excerpt.whole(self.cells, self._excerpt.records[0])
+
+    def _adopted(self, top: Cell, counter: int) -> Record:
+        event = self.cells.event
+        event.since = top.time  # Cells from before the beginning of their generation would count as expired.
+        excerpt = self._excerpt
+        marks: Cells = () if excerpt is None else excerpt.mark_trees_after(event, excerpt.records[0])
+        record = event.result(None, (top,), event.counter)
+        return Record({**record.clock, top.actor: counter}, record.siblings, layout.joined(record.cells, marks))
+
+
+def _may_be_prolonged(record: Record | None, now_ms: int, rules: Rules) -> bool:
+    """True if a paged record has expired members that a write has to keep, because an extension may still arrive."""
+    since = hidden_before(record, now_ms) if record is not None and is_paged(record) and not rules.linear else 0
+    return bool(since) and (bool(rules.apart_since_ms) or now_ms < (since >> LOGICAL_BITS) + EXPIRED_KEPT_MS)
+
+
+def _marks_all_sums(change: Change) -> bool:
+    value = change.value
+    return change.action in (CLEAR, EXCHANGE) or (change.name == EXPIRY and isinstance(value, int) and value > 0)
+
+
+def _is_plain(record: Record, changes: list[Change], now_ms: int) -> bool:
+    """True for the usual write: of members of a living collection, whose record has only its lifetime and its tree."""
+    cells = record.cells
+    if len(cells) != 2:
+        return False
+    lifetime, top = cells[0].value, cells[1]
+    if type(lifetime) is not Lifetime or type(top.value) is not Paged:
+        return False
+    if lifetime.keeps_expired or 0 < lifetime.expiry_ms <= now_ms:
+        return False
+    kind = top.name
+    are_members = all(one.action in (ASSIGN, REMOVE, ADD) and one.name.startswith(kind) for one in changes)
+    return are_members and all(one.kind == TOMBSTONE for one in record.siblings)
+
+
+def _is_regular(record: Record, now_ms: int) -> bool:
+    """True if it holds one value, of which nothing has expired. Then the times of its cells decide nothing."""
+    is_alone = len(value_cells(record.cells)) == 1 and all(one.kind == TOMBSTONE for one in record.siblings)
+    return is_alone and not hidden_before(record, now_ms)

@@ -1,0 +1,178 @@
+"""Puts and deletes of a whole value, on a key that holds a paged collection in an always-writable bucket.
+
+Nearly always they replace all members, and need no page. But a context may cover only some members, and a reset leaves
+marks for the sums that it removes (`node.crdt.sums`). Both are selections, which are made in steps. The put then runs
+on an excerpt: those sums, and *stand-ins* for the members that stay.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from quorate.dynamo.versions.actor import ACTOR_MAX
+from quorate.dynamo.versions.dotted_version_vectors import context_of, has_ended, has_operation, with_all_attempts
+from quorate.dynamo.versions.record_types import Actor, Cell, Cells, Context, Mark, Record, VersionVector
+from quorate.dynamo.versions.version_vectors import covers, descends, end_of_block
+from quorate.node.crdt.merge import place_of
+from quorate.node.crdt.sums import CONTEXT_SUMS_MAX, marks_in, may_drop_marks, require_room_for_marks
+from quorate.node.pages import layout, mark_trees, tree
+from quorate.node.pages.layout import can_be_paged, cells_in, is_paged, paged_in
+from quorate.node.pages.page_set import PageSet
+from quorate.node.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
+from quorate.node.retries.operations import stands_alone
+from quorate.node.store import PutRequest
+
+
+def trees_of(record: Record) -> list[Cell]:
+    """The cells that stand for its trees."""
+    return [cell for cell in record.cells if can_be_paged(cell.name)] if is_paged(record) else []
+
+
+def sums_in(trees: Iterable[Cell]) -> int:
+    return sum([foreign_sums(top, ACTOR_MAX) for top in trees])
+
+
+def is_done(record: Record, request: PutRequest, last_write_wins: bool) -> bool:
+    """True if `record` shows that an earlier attempt has done `request`. The put then removes nothing."""
+    if not request.operation:
+        return False
+    done, replaces_all = has_operation(record, request.operation), request.context is None or last_write_wins
+    is_held = done is not None and (stands_alone(done, record) or not replaces_all)
+    return is_held or has_ended(record, request.operation)
+
+
+def replaced_by(record: Record, context: Context | None, last_write_wins: bool) -> VersionVector:
+    """The events whose cells a new put with this context removes."""
+    if context is None:
+        return record.clock
+    return context.clock if last_write_wins else with_all_attempts(record, context).clock
+
+
+def staying(pages: PageSet, record: Record, replaced: VersionVector, since: int = 0) -> list[Cell]:
+    """The trees of the members that `replaced` does not cover, or that are older than `since` (`Context.since`).
+
+    Raises `LongSelection`, `PagesMissing`.
+    """
+    found = []
+    for top in trees_of(record):
+        writers = [actor for actor, _, _ in paged_in(top).writers]
+        if top.time < since or not any(actor in replaced for actor in writers):
+            found.append(top)
+        elif paged_in(top).oldest < since or not descends(replaced, {actor: record.clock[actor] for actor in writers}):
+            unseen = selected(pages, top, Selection(seen=tuple(sorted(replaced.items())), unread_before=since))
+            found += [] if unseen is None else [unseen]
+    return found
+
+
+def unread_stand_ins(record: Record, since: int) -> list[Cell]:
+    """One for each tree with members that are older than `since`."""
+    tops = [(top, paged_in(top)) for top in trees_of(record)]
+    return [Cell(top.name + b"?", paged.writers[0][0], 1, paged.oldest) for top, paged in tops if paged.oldest < since]
+
+
+def without_older(pages: PageSet, record: Record, since: int) -> Record:
+    """`record` with the members from `since` on. Raises `LongSelection`, `PagesMissing`."""
+    trees = [top for top in trees_of(record) if top.time >= since]
+    later = [top if paged_in(top).oldest >= since else selected(pages, top, Selection(since)) for top in trees]
+    return with_members(record, (*mark_trees.trees_in(record.cells), *[top for top in later if top is not None]))
+
+
+def kept_as_marks(record: Record, kept: list[Cell], actor: Actor) -> list[Cell]:
+    """The trees that become marks (`mark_trees`) if `actor` removes all members but those that are `kept`."""
+    held, left = mark_trees.trees_in(record.cells), {top.name: foreign_sums(top, actor) for top in kept}
+    removed = [(top, foreign_sums(top, actor) - left.get(top.name, 0)) for top in trees_of(record)]
+    return [top for top, count in removed if mark_trees.is_kept_as_marks(top, count, held, record.cells)]
+
+
+def marks_after(record: Record, excerpt: Record, trees: list[Cell], replaced: VersionVector) -> Cells:
+    """The trees of marks after the put that has made `excerpt` of `record`. `trees`: those that become marks.
+
+    Raises `CallerError`.
+    """
+    seen = {actor: end_of_block(counter) for actor, counter in replaced.items()}
+    events = [one for one in excerpt.siblings if not covers(record.clock, *one.dot)]
+    time = max(context_of(record).time, context_of(excerpt).time)
+    new = [mark_trees.kept_as_marks(top, seen, events[0].dot, time, True) for top in trees if events]
+    return mark_trees.with_new(mark_trees.trees_in(record.cells), new, time + 1)
+
+
+def removed_sums(
+    pages: PageSet, record: Record, replaced: VersionVector, actor: Actor, beside: list[Cell]
+) -> list[Cell]:
+    """Those outside the trees `beside` that need marks if `actor` removes them.
+
+    Raises `LongSelection`, `PagesMissing`, `CallerError`.
+    """
+    seen = None if descends(replaced, record.clock) else tuple(sorted(replaced.items()))
+    cells: list[Cell] = []
+    for top in [top for top in trees_of(record) if top not in beside]:
+        if seen is None:
+            require_room_for_marks(foreign_sums(top, actor))
+        if any(sums and other != actor and other in replaced for other, _, sums in paged_in(top).writers):
+            found = selected(pages, top, of_foreign_sums(top, actor, seen))
+            if found is not None:
+                require_room_for_marks(foreign_sums(found, actor))
+                cells += layout.cells_since(pages, found)
+    return cells
+
+
+def for_totals(pages: PageSet, record: Record, kept: list[Cell], context: Context) -> list[Cell]:
+    """The cells that `node.crdt.sums.lacks_totals` needs: enough to tell a large collection from a small one, and more
+    sums that have grown than `context` has totals for. Raises `LongSelection`, `PagesMissing`."""
+    firsts = [(top, CONTEXT_SUMS_MAX + 1) for top in trees_of(record)]
+    grown = Selection(seen=tuple(sorted(context.clock.items())), grown=True)
+    for top in kept:
+        if sums_in([top]) and (found := selected(pages, top, grown)) is not None:
+            firsts.append((found, len(context.marks) + 1))
+    rows = [row for top, count in firsts for row in tree.between(pages, paged_in(top).root, 0, count)]
+    return [cell for row in rows for cell in cells_in(row)]
+
+
+def for_marks(pages: PageSet, record: Record, kept: list[Cell], sums: list[Cell], more: Sequence[Mark]) -> list[Cell]:
+    """The members that stay and have marks, if some marks may have to make room for those of `sums` and `more`."""
+    marks = [*more, *marks_in(record.cells)] if kept and may_drop_marks(record.cells, sums, 0) else more
+    found = [layout.named(pages, top, {mark.name for mark in marks if mark.name[:1] == top.name}) for top in kept]
+    return [cell for named in found for cells in named.values() for cell in cells]
+
+
+def stand_ins(record: Record, trees: Iterable[Cell], seen: VersionVector) -> list[Cell]:
+    """For each writer of `trees`, the earliest cells that it may have there which `seen` does not cover.
+
+    So the context that the put returns covers none of the real ones. It may leave out events whose cells are gone.
+    """
+    cells = []
+    for top in trees:
+        for actor, _, _ in paged_in(top).writers:
+            # The context may come to cover a sibling. Its actor has no earlier cell that stays.
+            known = [seen.get(actor, 0), *[one.counter for one in record.siblings if one.actor == actor]]
+            counters = [end_of_block(counter) + 1 for counter in known]
+            cells += [Cell(top.name, actor, one, top.time) for one in counters if one <= record.clock[actor]]
+    return cells
+
+
+def excerpt_of(record: Record, members: Iterable[Cell]) -> Record:
+    """A paged `record` with these cells in place of all trees. Of two with one dot and name, the last counts."""
+    places = {place_of(cell): cell for cell in members}
+    return with_members(record, tuple([places[place] for place in sorted(places)]))
+
+
+def unread(record: Record, seen: VersionVector) -> Record:
+    """What the context of a put that removes no member has to know of `record`. This needs no page."""
+    return excerpt_of(record, stand_ins(record, trees_of(record), seen)) if is_paged(record) else record
+
+
+def whole(pages: PageSet, excerpt: Record, trees: list[Cell], marks: Cells) -> Record:
+    """The record with `trees` in place of the members of `excerpt`, and these trees of marks. Raises `PagesMissing`."""
+    record = with_members(excerpt, (*marks, *trees))
+    is_small = trees and not marks and layout.paged_bytes(record) <= layout.fanout_of(record) * layout.CELL_BYTES
+    return layout.unpaged(pages, record) if is_small else record
+
+
+def with_trees_of(excerpt: Record, record: Record) -> Record:
+    return with_members(excerpt, (*mark_trees.trees_in(record.cells), *trees_of(record)))
+
+
+def with_members(record: Record, members: Cells) -> Record:
+    """`record` with these cells in place of its members and its trees of marks."""
+    others = [cell for cell in mark_trees.without_trees(record.cells) if not can_be_paged(cell.name)]
+    return Record(record.clock, record.siblings, layout.joined(others, members))

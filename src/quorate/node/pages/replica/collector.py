@@ -1,0 +1,253 @@
+"""Removes the pages that no record or hint names any more, and verifies the others. It is local: no node is asked.
+
+A collection of one key's pages first notes the roots that are stored, and then waits for `PAGES_KEPT_MS`, so that
+readers and messages with an older record can finish. Every tree that is used meanwhile is noted too. Then it marks
+these trees, and removes all other pages, parents first.
+
+A key is due when half its size has been written, so the cost for each write does not grow with the collection. While
+writes continue, a key with many small members waits longer, because each of its many pages takes time. A slow walk over
+all keys with pages finds those that were deleted or have moved, and verifies each once in a sweep interval.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.keyspace import prefix_end
+from quorate.base.limits import KIB, PAGES_KEPT_MS, SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Space
+from quorate.base.read_only import Fence
+from quorate.dynamo.hints.hint import hint_key, unpack_hint
+from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.versions.record_types import Record
+from quorate.dynamo.versions.storage import Storage
+from quorate.net.waits import Wait, admission, pause, run
+from quorate.node.pages.layout import paged_bytes, paged_rows, roots_in
+from quorate.node.pages.page_log import LOGS
+from quorate.node.pages.page_set import ID_BYTES, LEAF, PAGES, children_in, id_of, page_key
+from quorate.node.pages.replica.store import Guard
+from quorate.node.pages.replica.transfer import PageTransfer
+from quorate.node.pages.replica.writer import PageWriter
+
+log: Final = logging.getLogger(__name__)
+
+_WRITTEN_BYTES_MIN: Final = 32 * KIB
+_BUSY_ROWS_MIN: Final = 4_096
+_BUSY_BYTES_PER_ROW: Final = 128
+"""The garbage that a key with more rows may have in addition while it is being written."""
+_KEYS_AT_ONCE_MAX: Final = 1_024
+_PAUSE_MS: Final = 1.0
+_MARKED_AT_ONCE: Final = 16
+_LOG_WAITS_MAX: Final = 100
+_LOG_WAIT_MS: Final = 250
+
+
+class PageCollector:
+    """Of one node. It does nothing until the node has pages."""
+
+    def __init__(self, ports: Ports, fence: Fence, load: Load, storage: Storage, transfer: PageTransfer) -> None:
+        self._ports = ports
+        self._fence = fence
+        self._load = load
+        self._storage = storage
+        self._store = storage.pages
+        self._transfer = transfer
+        self._runs = False
+        self._stopped = False
+        self._store.on_written = self._begin
+
+    def start(self) -> None:
+        """Raises `StorageError`."""
+        self._store.logs.load(self._ports.engine)
+        if self._store.logs.by_key or self._owner_from(PAGES) is not None:
+            self._begin()
+
+    def stop(self) -> None:
+        self._stopped = True
+
+    def _begin(self) -> None:
+        if not self._runs:
+            self._runs = True
+            run(self._follow_writes(), lambda _: None)
+            run(self._walk(), lambda _: None)
+            run(PageWriter(self._ports, self._store, self._held_roots, self._is_on).run(), lambda _: None)
+
+    def _is_on(self) -> bool:
+        return not self._stopped and not self._fence.broken
+
+    async def _follow_writes(self) -> None:
+        await pause(self._ports, _PAUSE_MS)
+        written: dict[bytes, int] = {}
+        while self._is_on():
+            due, before, written = [], written, dict(self._store.written)
+            for place, (key, written_bytes) in enumerate(written.items(), 1):
+                if written_bytes >= _WRITTEN_BYTES_MIN and self._is_due(key, written_bytes, before.get(key, 0)):
+                    due.append(key)
+                if not place % SCAN_CHUNK_RECORDS:
+                    await pause(self._ports, _PAUSE_MS)
+            await self._collect(due, admitted=False)
+
+    def _is_due(self, key: bytes, written_bytes: int, before_bytes: int) -> bool:
+        """`before_bytes`: what had been written at the last look."""
+        record = self._record_of(key)
+        rows = paged_rows(record) if written_bytes != before_bytes else 0
+        return written_bytes >= paged_bytes(record) // 2 + (rows * _BUSY_BYTES_PER_ROW if rows > _BUSY_ROWS_MIN else 0)
+
+    async def _walk(self) -> None:
+        options, clock = self._ports.options, self._ports.clock
+        verified_ms, start = clock.monotonic_ms(), PAGES
+        verifies = self._ports.engine.report.may_have_lost_writes  # A store that was rebuilt may lack single pages.
+        await pause(self._ports, PAGES_KEPT_MS)
+        while self._is_on():
+            due: list[bytes] = []
+            for _ in range(_KEYS_AT_ONCE_MAX):
+                try:
+                    key = self._owner_from(start) if self._is_on() else None
+                except StorageError:
+                    key = None
+                if key is None:
+                    start = PAGES
+                    verifies = clock.monotonic_ms() - verified_ms >= (options.sweep_interval_ms or options.grace_ms / 8)
+                    verified_ms = clock.monotonic_ms() if verifies else verified_ms
+                    break
+                start = prefix_end(page_key(key))
+                if verifies or not self._size_of(key):
+                    due.append(key)
+                await pause(self._ports, 5 * _PAUSE_MS)
+            await self._collect(due, admitted=True)
+
+    def _owner_from(self, start: bytes) -> bytes | None:
+        """The storage key of the first page from `start` on."""
+        first = next(iter(self._ports.engine.scan(Space.DATA, start, LOGS)), None)
+        return None if first is None else first[0][len(page_key(b"")) : -ID_BYTES]
+
+    def _size_of(self, key: bytes) -> int:
+        """Of the paged collection in this node's record; 0: there is none."""
+        return paged_bytes(self._record_of(key))
+
+    def _record_of(self, key: bytes) -> Record | None:
+        try:
+            return self._storage.records.previous(key)[0] if self._is_on() else None
+        except StorageError:
+            return None
+
+    def _held_roots(self, key: bytes) -> list[bytes]:
+        """Raises `StorageError`, also for a damaged record: repair will probably need the same pages."""
+        stored = self._storage.records.read(key, remember=False)
+        roots = [] if stored is None else roots_in(stored[2])
+        for replica in list(self._storage.hints.by_home):
+            hint = self._storage.commits.get_hint(hint_key(replica, key))
+            if hint is not None:
+                roots += roots_in(unpack_hint(hint_key(replica, key), hint).body)
+        return [*roots, *self._store.staged(key), *self._transfer.fetching.get(key, ())]
+
+    async def _collect(self, keys: list[bytes], admitted: bool) -> None:
+        """`admitted`: the work is optional, and waits for admission. Garbage must go as fast as it is made."""
+        guards, own = self._store.guards, {}
+        for place, key in enumerate(keys, 1):
+            try:
+                if key not in guards and self._is_on():
+                    self._store.begin_guard(key, self._held_roots(key))
+                    self._store.written.pop(key, None)
+                    own[key] = self._store.logs.number
+            except (StorageError, DamagedRecord) as error:
+                log.debug("the pages of %r are not collected now: %s", key, error)
+            if not place % SCAN_CHUNK_RECORDS:
+                await pause(self._ports, _PAUSE_MS)
+        await pause(self._ports, PAGES_KEPT_MS)
+        waits = 0
+        for key, number in own.items():
+            # Entries from before the guard may have their bases in trees that it does not protect.
+            while self._store.logs.has_older(key, number) and waits < _LOG_WAITS_MAX:
+                waits += 1
+                await pause(self._ports, _LOG_WAIT_MS)
+            try:
+                if not self._store.logs.has_older(key, number):
+                    await self._collect_one(key, guards[key], admitted)
+            except (StorageError, msgspec.DecodeError) as error:
+                log.debug("the pages of %r are not collected now: %s", key, error)
+            del guards[key]
+
+    async def _collect_one(self, key: bytes, guard: Guard, admitted: bool) -> None:
+        marked: dict[bytes, bool] = {}
+        """Id → it was found."""
+        start: bytes | None = page_key(key)
+        while start is not None:
+            await (admission(self._ports, self._load.background, 1) if admitted else pause(self._ports, _PAUSE_MS))
+            if not await self._mark(key, guard, marked):
+                return
+            start = self._sweep(key, guard, marked, start)
+        lost = [page for page, found in marked.items() if not found and page not in guard.added]
+        if lost:
+            await self._restore(key, lost)
+
+    async def _mark(self, key: bytes, guard: Guard, marked: dict[bytes, bool]) -> bool:
+        """Mark all trees that have been noted by now. False if they cannot be read, so nothing may be removed."""
+        opened = 0
+        while guard.roots and self._is_on():
+            page = guard.roots.popitem()[0]
+            if page in marked:
+                continue
+            marked[page] = False
+            if page[0] == LEAF:
+                continue
+            encoded = self._store.encoded(key, page)
+            if encoded is None:
+                await self._restore(key, [page])
+                return False
+            guard.roots.update(dict.fromkeys(children_in(encoded)))
+            opened += 1
+            if not opened % _MARKED_AT_ONCE:
+                await pause(self._ports, _PAUSE_MS)
+        return self._is_on()
+
+    def _sweep(self, key: bytes, guard: Guard, marked: dict[bytes, bool], start: bytes) -> bytes | None:
+        """Go through some pages. Returns where to continue; None: that was the end."""
+        self._storage.commits.flush()
+        if guard.roots:  # The batch's callbacks have used a tree.
+            return start
+        size_bytes = 0
+        scan = self._ports.engine.scan(Space.DATA, start, prefix_end(page_key(key)))
+        for count, (stored_key, encoded) in enumerate(scan, 1):
+            page = stored_key[-ID_BYTES:]
+            if page in marked and id_of(encoded) != page:
+                self._store.discard_damaged(key, page)
+            elif page in marked:
+                marked[page] = True
+            elif page not in guard.added:
+                self._store.remove(key, page)
+            size_bytes += len(encoded)
+            if count >= 2 * SCAN_CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
+                return stored_key + b"\0"
+        return None
+
+    async def _restore(self, key: bytes, lost: list[bytes]) -> None:
+        """Fetch missing pages. If no replica has them, the copy here is not theirs, and counts as damaged."""
+        before = self._storage.records.read(key, remember=False)
+        if await Wait[bool](lambda resume: self._transfer.fetch(key, lost, 0, resume)) or not self._is_on():
+            return
+        self._ports.count("records_not_repaired")
+        log.error("pages of a stored collection are missing, and no other node has sent them (key %r)", key)
+        unchanged = before is not None and before == self._storage.records.read(key, remember=False)
+        if unchanged and self._transfer.reaches_other_replicas(key) and await self._has_holes(key):
+            self._storage.commits.put(key, b"\0", False, lambda argument, durable: None, None)
+            self._storage.records.on_damaged(key)
+
+    async def _has_holes(self, key: bytes) -> bool:
+        """True if this node's record lacks a page, and not only an older version of it."""
+        before = self._storage.records.read(key, remember=False)
+        waiting, count = [] if before is None else roots_in(before[2]), 0
+        while waiting and self._is_on():
+            encoded = self._store.encoded(key, waiting.pop())
+            if encoded is None:
+                return before == self._storage.records.read(key, remember=False)
+            waiting += children_in(encoded)
+            count += 1
+            if not count % SCAN_CHUNK_RECORDS:
+                await pause(self._ports, _PAUSE_MS)
+        return False

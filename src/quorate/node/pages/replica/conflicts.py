@@ -1,0 +1,54 @@
+"""Works out a replica's replies to contested puts on large collections, in steps (`node.pages.conflicts`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.base.errors import StorageError
+from quorate.base.limits import CONTESTS_MAX
+from quorate.base.node_ports import Ports
+from quorate.dynamo.quorum.second_round import Told
+from quorate.net.waits import pause, run
+from quorate.node.messages import Status
+from quorate.node.pages.conflicts import Contest, telling, told_by_trees
+from quorate.node.pages.layout import roots_of
+from quorate.node.pages.replica.store import CONTESTED, PageStore
+
+_HOLDERS: Final = range(CONTESTED, CONTESTED - CONTESTS_MAX, -1)
+
+
+class Contests:
+    """Of one node."""
+
+    def __init__(self, ports: Ports, store: PageStore) -> None:
+        self._ports = ports
+        self._store = store
+        self._free = list(_HOLDERS)
+
+    def tell(self, contest: Contest, reply: Callable[[Told | Status], None]) -> None:
+        """A status is a refusal: the replica's copy must not count without what stands beside it."""
+        if (found := told_by_trees(contest)) is not None:
+            reply(found)
+        elif self._free:
+            run(self._told(contest, self._free.pop()), reply)
+        else:
+            reply(Status.OVERLOADED)
+
+    async def _told(self, contest: Contest, holder: int) -> Told | Status:
+        store, key = self._store, contest.key
+        steps = telling(store.of(key), contest)
+        store.hold(key, holder, roots_of(contest.merged.cells))
+        found: Told | Status
+        try:
+            while True:
+                next(steps)
+                await pause(self._ports, 0)
+        except StopIteration as end:
+            found = end.value
+        except StorageError as error:
+            store.restore(error)
+            found = Status.FENCED
+        store.hold(key, holder, [])
+        self._free.append(holder)
+        return found

@@ -1,0 +1,102 @@
+"""Prepares a write in steps while it holds its key's turn: a long one (`node.pages.long_writes`), or one that needs a
+pass over the collection (`node.pages.selections`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from quorate.base.errors import StorageError
+from quorate.dynamo.versions.write_rules import Rules
+from quorate.net.waits import pause, run
+from quorate.node.crdt.key_queues import WaitingRequest
+from quorate.node.pages.incremental_write import Rehearsal
+from quorate.node.pages.layout import roots_of
+from quorate.node.pages.long_writes import rehearsing
+from quorate.node.pages.page_set import PageSet
+from quorate.node.pages.selections import BEING_SELECTED, LongSelection
+from quorate.node.store import Failure
+
+if TYPE_CHECKING:
+    from quorate.dynamo.quorum.coordinator import Coordinator
+
+REHEARSALS_MAX: Final = 8
+"""Of one write, if its record keeps being replaced. The write then takes one long step."""
+_UNSAVED_PAGES_MAX: Final = 1_024
+"""Fewer are stored with the record, and sent ahead of it."""
+_HOLDER: Final = 0
+_TOO_LATE: Final = Failure(
+    "unavailable", "the write could not be prepared in time; change fewer members in one command"
+)
+_NOT_SELECTED: Final = Failure("overloaded", BEING_SELECTED, [], 100)
+_BROKEN: Final = Failure("unavailable", "an internal error has ended the write; the log has more")
+
+_Then = Callable[[Failure | None], None]
+
+
+def rehearse(
+    coordinator: Coordinator,
+    pages: PageSet,
+    rehearsal: Rehearsal,
+    rules: Rules,
+    one: WaitingRequest | None,
+    then: _Then,
+) -> None:
+    """Finish `rehearsal`, and put it into `pages`. After a failure, nothing has been written.
+
+    `one`: the request whose time limit applies. None: the write must be done, however long it takes.
+    """
+
+    async def guarded() -> Failure | LongSelection | None:
+        await pause(coordinator.ports, 0)
+        try:
+            return await _rehearse(coordinator, pages, rehearsal, rules, one)
+        except LongSelection as wanted:
+            return wanted
+        except StorageError:
+            pages.rehearsal = rehearsal
+            return None  # The write itself meets the same error, and reports it.
+        except Exception:  # A bug must not leave the key locked.
+            then(_BROKEN)
+            raise
+
+    def end(result: Failure | LongSelection | None) -> None:
+        if isinstance(result, LongSelection):
+            assert one is not None, "only writes of always-writable buckets wait for selections"
+            select(coordinator, result, one.ends_ms, then)
+        else:
+            then(result)
+
+    pages.rehearsal = None
+    run(guarded(), end)
+
+
+async def _rehearse(
+    coordinator: Coordinator, pages: PageSet, rehearsal: Rehearsal, rules: Rules, one: WaitingRequest | None
+) -> Failure | None:
+    ports, base = coordinator.ports, rehearsal.base
+    base_roots = [] if base is None else roots_of(base.cells)
+    for roots in rehearsing(pages, base, rehearsal, rules, ports.options.page_fanout):
+        if one is not None and (one.answered or ports.clock.monotonic_ms() > one.ends_ms):
+            return _TOO_LATE
+        if len(pages.made) > _UNSAVED_PAGES_MAX:
+            coordinator.storage.pages.save(pages, _HOLDER, [*roots, *base_roots])
+        await pause(ports, 0)
+    pages.rehearsal = rehearsal
+    return None
+
+
+def select(coordinator: Coordinator, wanted: LongSelection, ends_ms: float, then: _Then) -> None:
+    """Wait for a selection, for half the time that is left until `ends_ms`: the write needs the rest."""
+    waiting = [then]
+
+    def end(failure: Failure | None) -> None:
+        if waiting:
+            waiting.pop()(failure)
+
+    patience_ms = (ends_ms - coordinator.ports.clock.monotonic_ms()) / 2
+    if patience_ms < 1:
+        end(_NOT_SELECTED)
+    else:
+        coordinator.ports.scheduler.call_later(patience_ms, lambda: end(_NOT_SELECTED))
+    coordinator.storage.pages.select(wanted, end)

@@ -1,0 +1,121 @@
+"""The logs of this node's pages (`node.pages.page_log`). Every entry is both in memory and in the engine.
+
+Invariants:
+- A key's entries are removed newest first, and only while nothing is `needed`. So a crash leaves a log whose patches
+  have their bases.
+- A stored page has a logged one below it only while that is `needed`. After a start, all logged pages are.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable
+from operator import attrgetter
+from typing import Final
+
+from quorate.base.limits import PAGE_LOGS_BYTES_MAX, PAGED_KEYS_NOTED_MAX
+from quorate.base.ports import Engine, Space
+from quorate.node.pages.page_log import LOGS, LOGS_END, PageLog, entry_key, ids_in, split_entry_key
+from quorate.storage.commit_queue import CommitQueue
+
+_ENTRY_BYTES: Final = 150
+_PAGE_BYTES: Final = 110
+"""What Python takes for an entry beside its bytes, and for each of its pages."""
+_BUSY_WRITES: Final = 4
+"""A key is logged after so many writes in one round. With fewer, hardly a page is replaced before it is stored."""
+_OWN_BYTES_MAX: Final = PAGE_LOGS_BYTES_MAX // 4 * 3
+"""The rest is for the entries of peers, which cost more to store as pages."""
+_number: Final = attrgetter("number")
+
+
+def _weight(entry: bytes) -> int:
+    return _ENTRY_BYTES + len(entry) + entry[0] * _PAGE_BYTES
+
+
+class PageLogs:
+    """Of one node."""
+
+    def __init__(self, commits: CommitQueue) -> None:
+        self._commits = commits
+        self.by_key: dict[bytes, PageLog] = {}
+        self.number = 0
+        """Of the next entry. 0: the stored entries have not been loaded."""
+        self.size_bytes = 0
+        self._writes: dict[bytes, int] = {}
+        """Storage key → how often this node has made pages for it lately."""
+
+    def load(self, engine: Engine) -> None:
+        """Raises `StorageError`."""
+        last = 0
+        for stored_key, entry in engine.scan(Space.DATA, LOGS, LOGS_END):
+            key, number = split_entry_key(stored_key)
+            self._index(key, number, entry, ids_in(entry))
+            last = max(last, number)
+        for log in self.by_key.values():
+            log.needed = dict.fromkeys(log.pages)
+        self.number = last + 1
+
+    def wants(self, key: bytes) -> bool:
+        """Count a write of this node. True if it should be logged."""
+        writes = self._writes.get(key, 0)
+        if writes or len(self._writes) < PAGED_KEYS_NOTED_MAX:
+            self._writes[key] = writes + 1
+        return writes >= _BUSY_WRITES and self.number > 0 and self.size_bytes < _OWN_BYTES_MAX
+
+    def begin_round(self) -> None:
+        self._writes = {key: _BUSY_WRITES for key, writes in self._writes.items() if writes >= 2 * _BUSY_WRITES}
+
+    def has_room(self) -> bool:
+        return self.number > 0 and self.size_bytes < PAGE_LOGS_BYTES_MAX
+
+    def append(self, key: bytes, entry: bytes, ids: list[bytes]) -> None:
+        self._commits.queue(entry_key(key, self.number), entry)
+        self._index(key, self.number, entry, ids)
+        self.number += 1
+
+    def _index(self, key: bytes, number: int, entry: bytes, ids: list[bytes]) -> None:
+        log = self.by_key.get(key)
+        if log is None:
+            log = self.by_key[key] = PageLog()
+        log.add(number, entry, ids)
+        self.size_bytes += _weight(entry)
+
+    def has(self, key: bytes, page: bytes) -> bool:
+        log = self.by_key.get(key)
+        return log is not None and page in log.pages
+
+    def use(self, key: bytes, root: bytes) -> None:
+        log = self.by_key.get(key)
+        if log is not None:
+            log.use(root)
+
+    def need(self, key: bytes, roots: Iterable[bytes]) -> None:
+        log = self.by_key.get(key)
+        if log is not None:
+            for root in roots:
+                log.need(root)
+
+    def seal(self, key: bytes, roots: Iterable[bytes]) -> None:
+        """The entries so far will be removed. These trees stay, and so do those that are used from now on."""
+        self.by_key[key].sealed = self.number
+        self.need(key, roots)
+
+    def has_older(self, key: bytes, number: int) -> bool:
+        log = self.by_key.get(key)
+        return log is not None and log.entries[0].number < number
+
+    def remove_sealed(self, key: bytes, count: int) -> None:
+        """At most `count` entries."""
+        log = self.by_key[key]
+        assert not log.needed, "the pages that are needed were stored first"
+        end = bisect_left(log.entries, log.sealed, key=_number)
+        begin = max(0, end - count)
+        for entry in reversed(log.entries[begin:end]):
+            for page in ids_in(entry.encoded):
+                if log.pages.get(page) is entry:
+                    del log.pages[page]
+            self._commits.queue(entry_key(key, entry.number), None)
+            self.size_bytes -= _weight(entry.encoded)
+        del log.entries[begin:end]
+        if not log.entries:
+            del self.by_key[key]

@@ -1,0 +1,155 @@
+"""A put of a whole value on a record that may be paged (`node.pages.puts`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from quorate.dynamo.versions.actor import ACTOR_MAX
+from quorate.dynamo.versions.new_versions import Coordinated, FirstRound, Redo
+from quorate.dynamo.versions.record import Cell, Cells, Context, Record, VersionVector, decode_record, encode_record
+from quorate.dynamo.versions.records import Previous
+from quorate.dynamo.versions.storage import Storage
+from quorate.dynamo.versions.version_vectors import descends, join
+from quorate.dynamo.versions.write_rules import HEALTHY, Rules
+from quorate.node.crdt.merge import before_each
+from quorate.node.pages import layout, mark_trees, puts
+from quorate.node.pages.layout import is_paged, paged_in
+from quorate.node.pages.page_set import PageSet
+from quorate.node.pages.selections import foreign_sums
+from quorate.node.store import PutRequest
+
+
+class PagedPuts:
+    """Of one node."""
+
+    def __init__(self, storage: Storage) -> None:
+        self._new_versions = storage.new_versions
+        self._store = storage.pages
+
+    def coordinate(
+        self,
+        key: bytes,
+        found: Previous,
+        request: PutRequest,
+        ttl_ms: int,
+        last_write_wins: bool,
+        first: FirstRound | None = None,
+        rules: Rules = HEALTHY,
+    ) -> Coordinated:
+        """As `NewVersions.coordinate`, or the second round. Also raises `StorageError`, such as `LongSelection`."""
+        if first is not None:
+            return self._second_round(key, found, first, last_write_wins)
+        record = found[0]
+        if record is None or not record.cells or not is_paged(record):
+            return self._new_versions.coordinate(key, found, request, ttl_ms, last_write_wins, rules)
+        return self._first_round(key, record, found, request, ttl_ms, last_write_wins, rules)
+
+    def _first_round(
+        self, key: bytes, record: Record, found: Previous, request: PutRequest, ttl_ms: int, lww: bool, rules: Rules
+    ) -> Coordinated:
+        def make(excerpt: Record) -> Coordinated:
+            return self._new_versions.coordinate(key, (excerpt, found[1], found[2]), request, ttl_ms, lww, rules)
+
+        context = request.context
+        if puts.is_done(record, request, lww):
+            made = make(puts.unread(record, {} if context is None else context.clock))
+            return _with_record(made, puts.with_trees_of(decode_record(made[1]), record))
+        replaced = puts.replaced_by(record, context, lww)
+        has_marks = puts.sums_in(puts.trees_of(record)) or mark_trees.trees_in(record.cells)
+        has_unread = context is not None and puts.unread_stand_ins(record, context.since)
+        if descends(replaced, record.clock) and not has_marks and not has_unread:
+            return make(record)
+        return self._replacing(self._pages(key), record, found[1], replaced, context, make)
+
+    def _replacing(
+        self,
+        pages: PageSet,
+        record: Record,
+        marker: int,
+        replaced: VersionVector,
+        context: Context | None,
+        make: Callable[[Record], Coordinated],
+    ) -> Coordinated:
+        """`make` adds an event to an excerpt of `record`, and removes the cells that `replaced` covers."""
+        since = 0 if context is None else context.since
+        stored, members = puts.staying(pages, record, replaced, since), puts.unread_stand_ins(record, since)
+        kept = stored
+        if members:  # Only the members that lived are replaced, and need marks.
+            record = puts.without_older(pages, record, since)
+            kept = puts.staying(pages, record, replaced)
+        members += puts.stand_ins(record, kept, replaced)
+        if context is not None:
+            members += puts.for_totals(pages, record, kept, context)
+
+        def made_by(actor: int) -> tuple[Coordinated, Cells]:
+            as_marks = puts.kept_as_marks(record, kept, actor)
+            sums = puts.removed_sums(pages, record, replaced, actor, as_marks)
+            marked = puts.for_marks(pages, record, kept, sums, () if context is None else context.marks)
+            made = make(puts.excerpt_of(record, members + sums + marked))
+            return made, puts.marks_after(record, decode_record(made[1]), as_marks, replaced)
+
+        # The put's own sums need no marks. It continues the actor in the marker, unless cells of that actor stay.
+        trees = puts.trees_of(record)
+        has_sums = sum([foreign_sums(top, marker) for top in trees]) < puts.sums_in(trees)
+        if has_sums and not any([writer[0] == marker for top in kept for writer in paged_in(top).writers]):  # noqa: C419
+            made, marks = made_by(marker)
+            if made[2] == marker and decode_record(made[1]).clock.get(marker) != record.clock.get(marker):
+                return self._stored(pages, made, stored, marks)
+        made, marks = made_by(ACTOR_MAX)
+        return self._stored(pages, made, stored, marks)
+
+    def _second_round(self, key: bytes, found: Previous, first: FirstRound, last_write_wins: bool) -> Coordinated:
+        """The members that stay are those of writers whose members the first round has kept, and those that no replica
+        has told of."""
+        body, told, reset = first
+        versions, sent = self._new_versions, decode_record(body)
+        here = found[0] or sent
+        paged = [one for one in (here, sent, reset) if one is not None and is_paged(one)]
+        if not paged:
+            outcome = versions.second_round(key, found, body, told, last_write_wins)
+            return versions.redo(key, found, outcome) if isinstance(outcome, Redo) else outcome
+        pages, fanout = self._pages(key), layout.fanout_of(paged[0])
+        if reset is not None:
+            here, sent = self._after(pages, here, reset), puts.with_members(sent, mark_trees.trees_in(sent.cells))
+        record, sent = _paged(pages, here, fanout), _paged(pages, sent, fanout)
+        spared, seen = puts.trees_of(sent), join(sent.clock, told.clock)
+        replaced = before_each(puts.stand_ins(sent, spared, {}), seen)
+        kept = puts.staying(pages, record, replaced) if reset is None else puts.trees_of(record)
+        members = puts.stand_ins(sent, spared, {sent.siblings[0].actor: sent.siblings[0].counter})
+        body = encode_record(puts.excerpt_of(sent, members + puts.for_marks(pages, sent, spared, [], told.marks)))
+        excerpt = puts.excerpt_of(record, puts.stand_ins(record, kept, seen) + (members if kept else []))
+        held = (None if found[0] is None else excerpt, found[1], found[2])
+        outcome = versions.second_round(key, held, body, told, last_write_wins)
+        if not isinstance(outcome, Redo):
+            return self._stored(pages, outcome, kept, mark_trees.synced_trees(record, sent, record.cells))
+        redo = outcome
+        replaced = record.clock if redo.keeps is None else redo.keeps
+        return self._replacing(
+            pages, record, found[1], replaced, None, lambda one: versions.redo(key, (one, found[1], found[2]), redo)
+        )
+
+    def _after(self, pages: PageSet, record: Record, reset: Record) -> Record:
+        """`record` with the marks of `reset`, and only the members that stay. The merge marks their sums."""
+        merged = self._store.synced(pages.key, record, reset)
+        members = puts.trees_of(_paged(pages, merged, layout.fanout_of(reset)))
+        marks = mark_trees.synced_trees(record, Record({}, [], reset.cells), record.cells)
+        return puts.with_members(record, (*marks, *members))
+
+    def _pages(self, key: bytes) -> PageSet:
+        pages = self._store.of(key)
+        pages.selections = self._store.selections(key)
+        return pages
+
+    def _stored(self, pages: PageSet, made: Coordinated, kept: list[Cell], marks: Cells) -> Coordinated:
+        record = puts.whole(pages, decode_record(made[1]), kept, marks)
+        self._store.commit(pages, record)
+        return _with_record(made, record)
+
+
+def _paged(pages: PageSet, record: Record, fanout: int) -> Record:
+    others, trees = layout.split(pages, record.cells, fanout)
+    return Record(record.clock, record.siblings, layout.joined(others, trees.values()))
+
+
+def _with_record(made: Coordinated, record: Record) -> Coordinated:
+    return made[0], encode_record(record), made[2], made[3], made[4]

@@ -1,0 +1,115 @@
+"""Makes long selections (`node.pages.selections`) in steps, and keeps the last ones of each key to build on.
+
+Their pages are stored like any others, but no record names them. The collector removes them when they are unused.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Final
+
+from quorate.base.errors import StorageError
+from quorate.base.limits import CHANGES_WAITING_MAX, PAGE_FETCHES_MAX
+from quorate.base.node_ports import Ports
+from quorate.dynamo.versions.record_types import Cell
+from quorate.net.waits import pause, run
+from quorate.node.pages.layout import paged_in, roots_of
+from quorate.node.pages.long_edits import LongEdit
+from quorate.node.pages.page_set import PageSet, Selected
+from quorate.node.pages.replica.store import SELECTING, PageStore
+from quorate.node.pages.selections import LongSelection, selecting
+from quorate.node.store import Failure
+
+_KEPT_PER_KEY: Final = 4
+_BUSY: Final = Failure("overloaded", "too many requests wait for a pass over a large collection", [], 100)
+_BROKEN: Final = Failure("unavailable", "an internal error has ended the request; the log has more")
+
+_Reply = Callable[[Failure | None], None]
+
+
+class Selector:
+    """Of one node."""
+
+    def __init__(
+        self, ports: Ports, store: PageStore, fetch: Callable[[PageSet, Sequence[bytes]], Awaitable[Failure | None]]
+    ) -> None:
+        """`fetch` adds pages from other nodes to a set."""
+        self._ports = ports
+        self._store = store
+        self._fetch = fetch
+        self._waiting: dict[bytes, deque[tuple[LongSelection, _Reply]]] = {}
+        """Storage key → its requests. The first is under way, and the others can usually build on its result."""
+
+    def select(self, wanted: LongSelection, reply: _Reply) -> None:
+        """Add the selection to `wanted.pages`."""
+        key = wanted.pages.key
+        waiting = self._waiting.get(key)
+        if waiting is not None and len(waiting) < CHANGES_WAITING_MAX:
+            waiting.append((wanted, reply))
+        elif waiting is None and len(self._waiting) < PAGE_FETCHES_MAX:
+            self._waiting[key] = deque([(wanted, reply)])
+            self._begin(key)
+        else:
+            reply(_BUSY)
+
+    def _begin(self, key: bytes) -> None:
+        wanted, reply = self._waiting[key][0]
+
+        def end(failure: Failure | None) -> None:
+            self._store.hold(key, SELECTING, [])
+            self._waiting[key].popleft()
+            if self._waiting[key]:
+                self._begin(key)
+            else:
+                del self._waiting[key]
+            reply(failure)
+
+        async def guarded() -> Failure | None:
+            await pause(self._ports, 0)
+            try:
+                return await self._select(wanted)
+            except StorageError as error:
+                return Failure("unavailable", f"this node's disk failed: {error}")
+            except Exception:  # A bug must not hold up the other requests.
+                end(_BROKEN)
+                raise
+
+        run(guarded(), end)
+
+    async def _select(self, wanted: LongSelection) -> Failure | None:
+        store, key, name = self._store, wanted.pages.key, (wanted.top.name, wanted.selection)
+        earlier = store.selections(key).get(name)
+        made = earlier if earlier is not None and earlier[0] == wanted.top else await self._made(wanted, earlier)
+        if isinstance(made, Failure) and earlier is not None:  # Other nodes no longer have the earlier tree.
+            made = await self._made(wanted, None)
+        if isinstance(made, Failure):
+            return made
+        others = [pair for pair in store.selections(key).items() if pair[0] != name]
+        kept = dict([*others[1 - _KEPT_PER_KEY :], (name, made)])
+        store.keep_selections(key, kept, self._stored_roots(key, [top for pair in kept.values() for top in pair]))
+        assert wanted.pages.selections is not None, "its operation can wait"
+        wanted.pages.selections[name] = made
+        return None
+
+    async def _made(self, wanted: LongSelection, earlier: Selected | None) -> Selected | Failure:
+        top, pages = wanted.top, self._store.of(wanted.pages.key)
+        source, result = earlier or (None, None)
+        pages.roots = [paged_in(one).root for one in (top, source) if one is not None]
+        sources = self._stored_roots(pages.key, [top, source])
+        edit = LongEdit(pages, result, paged_in(top).fanout)
+        for missing in selecting(pages, top, wanted.selection, source, edit):
+            if missing is None:
+                self._store.save(pages, SELECTING, [*edit.roots, *sources])
+                pages.fetched, pages.fetched_bytes = {}, 0
+                await pause(self._ports, 0)
+            else:
+                pages.misses = 0  # Otherwise each fetch would bring more and more pages that were not asked for.
+                if failure := await self._fetch(pages, missing.ids):
+                    return failure
+        self._store.save(pages, SELECTING, [*edit.roots, *sources])
+        return top, edit.top
+
+    def _stored_roots(self, key: bytes, tops: Iterable[Cell | None]) -> list[bytes]:
+        """A node that is no replica does not store the source of a selection."""
+        return [root for top in tops if top is not None for root in roots_of((top,)) if self._store.keeps(key, root)]

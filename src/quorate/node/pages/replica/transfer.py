@@ -1,0 +1,297 @@
+"""Moves pages between nodes. Messages carry only the small record of a large collection.
+
+A writer sends its new pages ahead of the record, so usually the receiver has them all. Otherwise the message waits
+while the receiver fetches the pages that it lacks, a batch at a time. To the protocols, that is a slow network. If the
+message expires meanwhile, the pages stay, and the next message about the key finds them. A message waits in the
+same way while a long merge is prepared.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import PeerError, StorageError
+from quorate.base.limits import (
+    COLLECTION_READ_BYTES_MAX,
+    PAGE_FETCHES_MAX,
+    PAGE_FETCHES_WAITING_MAX,
+    PAGES_ASKED_MAX,
+    PAGES_REPLY_BYTES_MAX,
+    PAGES_TIMEOUT_MS,
+)
+from quorate.base.node_ports import Ports
+from quorate.base.read_only import Fence
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.record_types import Record
+from quorate.net.waits import answer, pause, run
+from quorate.node.messages import Message, PagesAsk, PagesOffer, PagesReply, Status, WriteReply
+from quorate.node.pages.members import TOO_MUCH
+from quorate.node.pages.missing import LongMerge, PagesMissing
+from quorate.node.pages.page_set import LEAF, PageSet, children_in, id_of, rows_in
+from quorate.node.pages.replica.selections import Selector
+from quorate.node.pages.replica.store import PageStore
+from quorate.node.pages.selections import LongSelection
+from quorate.node.store import Failure
+
+log: Final = logging.getLogger(__name__)
+
+_GONE: Final = Failure("unavailable", "no replica has sent a part of the collection; it may have changed meanwhile")
+_PATIENT_MISSES: Final = 3
+"""A reader that misses pages more often fetches others as well, twice as many each time."""
+_PREFETCHED_DOUBLINGS_MAX: Final = 10
+
+_Fetch = tuple[Sequence[bytes], int, Callable[[bool], None], Record | None]
+"""The roots, the member to ask first (0: any), the callback, and a record whose long merge is to be prepared."""
+
+
+class PageTransfer:
+    """Of one node."""
+
+    def __init__(self, ports: Ports, fence: Fence, view: ClusterView, peers: Peers, store: PageStore) -> None:
+        self._ports = ports
+        self._fence = fence
+        self._view = view
+        self._peers = peers
+        self._store = store
+        self._waiting: dict[bytes, deque[_Fetch]] = {}
+        """Storage key → its fetches. The first is under way."""
+        self.fetching: dict[bytes, dict[bytes, None]] = {}
+        """Storage key → the trees that the fetch under way has completed."""
+        self._disconnections: dict[int, int] = {}
+        store.may_log = self.may_log
+        store.defer = self._defer
+        store.fetch = self.fetch
+        store.supply = self.supply
+        store.select = Selector(ports, store, self._read).select
+        peers.dispatch.register({PagesOffer: self._on_offer})
+        peers.dispatch.register({PagesAsk: self._on_ask, PagesReply: peers.dispatch.on_reply})
+
+    def on_disconnected(self, member: int) -> None:
+        """Its messages that wait are lost, like those in the connection."""
+        self._disconnections[member] = self._disconnections.get(member, 0) + 1
+
+    # --- sending ---
+
+    def may_log(self, key: bytes) -> bool:
+        """Another region often lacks the base of a patch, because it merges writes in another order."""
+        return not self._view.placement_of(key).far
+
+    def _on_ask(self, member: int, message: PagesAsk, age_ms: float) -> None:
+        key, found, size_bytes = message.key, list[bytes](), 0
+        wanted = list(message.pages)
+        try:
+            for root in message.roots:
+                self._store.keeps(key, root)
+            for page in wanted:  # It grows.
+                encoded = self._store.encoded(key, page)
+                if encoded is None:
+                    continue
+                found.append(encoded)
+                size_bytes += len(encoded)
+                if size_bytes >= PAGES_REPLY_BYTES_MAX or len(found) == PAGES_ASKED_MAX:
+                    break
+                if message.ends and (children := children_in(encoded)):
+                    wanted += dict.fromkeys([children[0], children[-1]])
+        except (StorageError, msgspec.DecodeError):
+            self._ports.transport.send(member, PagesReply(message.id, Status.FENCED, []))
+            return
+        self._ports.transport.send(member, PagesReply(message.id, Status.OK, found))
+
+    # --- receiving ---
+
+    def _on_offer(self, member: int, message: PagesOffer, age_ms: float) -> None:
+        def done(fetched: bool) -> None:
+            if fetched:
+                self._store.hold(message.key, message.holder, message.roots)
+            self._ports.transport.send(member, WriteReply(message.id, Status.OK if fetched else Status.OVERLOADED))
+
+        self.fetch(message.key, message.roots, member, done)
+
+    def _defer(self, member: int, message: Message, age_ms: float, missing: PagesMissing) -> None:
+        clock, disconnections = self._ports.clock, self._disconnections.get(member)
+        came_ms = clock.monotonic_ms()
+
+        def deliver() -> None:
+            try:
+                if self._disconnections.get(member) == disconnections:
+                    self._peers.dispatch.deliver(member, message, age_ms + clock.monotonic_ms() - came_ms)
+            except PeerError as error:
+                log.warning("a message of member %d was dropped: %s", member, error)
+
+        def done(fetched: bool) -> None:
+            if fetched:
+                self._ports.scheduler.call_soon(deliver)
+
+        self.supply(missing, member, done)
+
+    def supply(self, missing: PagesMissing, member: int, done: Callable[[bool], None]) -> None:
+        """Fetch the pages, or prepare the merge, that an operation has lacked."""
+        merged = missing.record if isinstance(missing, LongMerge) else None
+        self.fetch(missing.pages.key, missing.ids, member, done, merged)
+
+    def fetch(
+        self,
+        key: bytes,
+        roots: Sequence[bytes],
+        member: int,
+        done: Callable[[bool], None],
+        merged: Record | None = None,
+    ) -> None:
+        """Store these trees. One key's fetches run one after the other, because they need nearly the same pages."""
+        waiting = self._waiting.get(key)
+        if waiting is not None:
+            waiting.append((roots, member, done, merged))
+            if len(waiting) > PAGE_FETCHES_WAITING_MAX:
+                oldest = waiting[1]
+                del waiting[1]
+                oldest[2](False)
+        elif len(self._waiting) >= PAGE_FETCHES_MAX or self._fence.reason:
+            done(False)
+        else:
+            self._waiting[key] = deque([(roots, member, done, merged)])
+            self._ports.scheduler.call_soon(lambda: self._begin(key))
+
+    def _begin(self, key: bytes) -> None:
+        roots, member, done, merged = self._waiting[key][0]
+        staged = self.fetching[key] = {}
+
+        def end(fetched: bool) -> None:
+            self._store.stage(key, self.fetching.pop(key), self._store.staged(key) if fetched else ())
+            self._waiting[key].popleft()
+            has_more = bool(self._waiting[key])
+            if not has_more:
+                del self._waiting[key]
+            try:
+                done(fetched)  # Its message is delivered before the next merge makes messages wait.
+            finally:
+                if has_more:
+                    self._ports.scheduler.call_soon(lambda: self._begin(key))
+
+        async def work() -> bool:
+            if not await self._fetch_trees(key, roots, self._sources(key, member), staged):
+                return False
+            try:
+                if not self._fence.reason:
+                    self._store.take_early(key)
+            except StorageError:
+                self._ports.count("records_not_repaired")  # The records that follow find their pages missing.
+            return merged is None or await self._store.prepare_merge(key, merged, lambda: pause(self._ports, 0))
+
+        run(work(), end)
+
+    async def _fetch_trees(
+        self, key: bytes, roots: Sequence[bytes], sources: list[int], staged: dict[bytes, None]
+    ) -> bool:
+        async def complete(ids: Sequence[bytes]) -> bool:
+            for begin in range(0, len(ids), PAGES_ASKED_MAX):
+                if begin:
+                    await pause(self._ports, 0)
+                batch = ids[begin : begin + PAGES_ASKED_MAX]
+                staged.update(dict.fromkeys([page for page in batch if self._store.keeps(key, page)]))
+                while missing := [page for page in batch if page not in staged]:
+                    found = {page: encoded for page in missing if (encoded := self._store.cached(page))}
+                    found = found or await self._download(key, missing, roots, sources, PAGES_TIMEOUT_MS)
+                    children = [child for encoded in found.values() for child in children_in(encoded)]
+                    if not found or not await complete(children) or self._fence.reason:
+                        return False
+                    self._put(key, found, children, staged)
+            return True
+
+        try:
+            return await complete(roots)
+        except (StorageError, msgspec.DecodeError):
+            return False
+
+    def _put(self, key: bytes, found: dict[bytes, bytes], children: list[bytes], staged: dict[bytes, None]) -> None:
+        self._store.put_all(key, list(found), list(found.values()), children)
+        staged.update(dict.fromkeys(found))
+        for child in children:
+            staged.pop(child, None)
+
+    def reaches_other_replicas(self, key: bytes) -> bool:
+        """True if there are any, and all are connected."""
+        others = [one for one in self._view.placement_of(key).replicas if one != self._ports.number]
+        return bool(others) and all(map(self._peers.usable, others))
+
+    def _sources(self, key: bytes, first: int) -> list[int]:
+        """The members that may have pages of `key`."""
+        placement = self._view.placement_of(key)
+        members = dict.fromkeys([first, *self._peers.in_order(placement.replicas), *placement.keepers])
+        return [one for one in members if one and one != self._ports.number and self._peers.connected(one)]
+
+    async def _download(
+        self,
+        key: bytes,
+        ids: Sequence[bytes],
+        roots: Sequence[bytes],
+        sources: list[int],
+        timeout_ms: int,
+        ends: bool = False,
+    ) -> dict[bytes, bytes]:
+        """Some of these pages, from the first source that has any. That source moves to the front."""
+        asked, kept = list(ids[:PAGES_ASKED_MAX]), list(roots[:PAGES_ASKED_MAX])
+        for member in list(sources):
+            reply = await answer(self._peers, member, lambda id_: PagesAsk(id_, key, asked, kept, ends), timeout_ms)
+            found = {id_of(encoded): encoded for encoded in reply.pages} if isinstance(reply, PagesReply) else {}
+            wanted = {page: found[page] for page in asked if page in found}
+            if wanted:
+                sources.remove(member)
+                sources.insert(0, member)
+                return found if ends else wanted
+        return {}
+
+    # --- for readers ---
+
+    def read(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
+        if not isinstance(missing, LongSelection):
+            run(self._read(missing.pages, missing.ids), reply)
+        elif self._fence.reason:  # A selection is stored.
+            reply(Failure("unavailable", f"this node is fenced: {self._fence.reason}"))
+        else:
+            self._store.select(missing, reply)
+
+    async def _read(self, pages: PageSet, ids: Sequence[bytes]) -> Failure | None:
+        pages.misses += 1
+        sources, timeout_ms = self._sources(pages.key, 0), self._ports.options.request_timeout_ms
+        # Queues are used at their ends, which then take one round trip.
+        ends = len(ids) == 1 and pages.misses <= _PATIENT_MISSES
+        wanted = [*ids, *_neighbours(pages, ids)]
+        while wanted and pages.fetched_bytes <= 2 * COLLECTION_READ_BYTES_MAX:
+            batch = wanted[:PAGES_ASKED_MAX]
+            found = await self._download(pages.key, batch, pages.roots, sources, timeout_ms, ends)
+            if not found:
+                break
+            try:
+                for page, encoded in found.items():
+                    pages.fetched[page] = rows = rows_in(encoded)
+                    pages.fetched_bytes += len(encoded)
+                    self._store.remember(page, encoded, rows)
+            except msgspec.DecodeError:
+                return _GONE
+            wanted[:PAGES_ASKED_MAX] = [page for page in batch if page not in found]
+        if all(page in pages.fetched for page in ids):
+            return None
+        return Failure("caller", TOO_MUCH) if pages.fetched_bytes > 2 * COLLECTION_READ_BYTES_MAX else _GONE
+
+
+def _neighbours(pages: PageSet, ids: Sequence[bytes]) -> list[bytes]:
+    """Other missing pages. A script runs again after each miss, so it must not miss them one by one."""
+    if pages.misses <= _PATIENT_MISSES:
+        return []
+    most = 2 << min(pages.misses - _PATIENT_MISSES, _PREFETCHED_DOUBLINGS_MAX)
+    found: list[bytes] = []
+    asked, waiting = set(ids), deque(pages.roots)
+    while waiting and len(found) < most:
+        page = waiting.popleft()
+        rows = pages.find(page)
+        if rows is None and page not in asked:
+            found.append(page)
+        elif rows is not None and page[0] != LEAF:
+            waiting += [row[1] for row in rows]
+    return found

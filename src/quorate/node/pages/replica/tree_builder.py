@@ -1,0 +1,89 @@
+"""Stores the trees that this node builds for large writes (`node.pages.adoption`), and passes them on to the replicas.
+
+The replicas fetch a tree while it grows, so the write that adopts it moves no page. A replica that does not keep up is
+left out, and fetches the tree when it gets the record.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.base.errors import StorageError
+from quorate.base.limits import PAGED_KEYS_NOTED_MAX, PAGES_KEPT_MS, PAGES_REPLY_BYTES_MAX
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.versions.actor import EPOCH_MASK, make_actor
+from quorate.dynamo.versions.record_types import Actor, Dot, VersionVector
+from quorate.dynamo.versions.version_vectors import end_of_block
+from quorate.net.waits import answers, pause, run
+from quorate.node.messages import PagesOffer, Status
+from quorate.node.pages.adoption import BUILDERS, Adoption
+from quorate.node.pages.layout import roots_of
+from quorate.node.pages.page_set import PageSet
+
+_OFFER_TIMEOUT_MS: Final = PAGES_KEPT_MS // 2
+"""The pages that are being copied must still be there afterwards."""
+
+
+class TreeBuilder:
+    """Implements `node.pages.adoption.Builder`."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        self.fanout = coordinator.ports.options.page_fanout
+        self._last: dict[bytes, Dot] = {}
+        """Storage key → the dot of its last tree. With a new actor for each tree, the key's clock would only grow."""
+
+    def begin(self, key: bytes, clock: VersionVector, time: int) -> _NewTree:
+        coordinator = self._coordinator
+        actor, counter = self._last.pop(key, (0, 0))
+        if actor not in clock or end_of_block(clock[actor]) != end_of_block(counter):
+            actor, counter = make_actor(BUILDERS, coordinator.ports.rng.below(EPOCH_MASK)), 0
+        counter = end_of_block(counter) + 1
+        self._last[key] = (actor, counter)
+        if len(self._last) > PAGED_KEYS_NOTED_MAX:
+            del self._last[next(iter(self._last))]
+        return _NewTree(coordinator, key, (actor, counter, coordinator.storage.new_versions.time_after(time)))
+
+    def discard(self, key: bytes, refused: Adoption) -> None:
+        if refused.top is not None and self._last.get(key) == (refused.top.actor, refused.counter):
+            self._last[key] = (refused.top.actor, refused.counter - 1)
+
+    def keep(self, pages: PageSet) -> None:
+        selected = [root for _, top in (pages.selections or {}).values() if top for root in roots_of((top,))]
+        try:
+            for root in [*pages.roots, *selected]:
+                self._coordinator.storage.pages.keeps(pages.key, root)
+        except StorageError:
+            return  # The read that follows reports it.
+
+
+class _NewTree:
+    """Implements `node.pages.adoption.NewTree`."""
+
+    def __init__(self, coordinator: Coordinator, key: bytes, event: tuple[Actor, int, int]) -> None:
+        self._coordinator = coordinator
+        self.pages = coordinator.storage.pages.of(key)
+        self.event = event
+        self._unoffered_bytes = 0
+        self._left_out: list[int] = []
+
+    def save(self, roots: list[bytes], is_complete: bool, reply: Callable[[str], None]) -> None:
+        run(self._save(roots, is_complete), reply)
+
+    async def _save(self, roots: list[bytes], is_complete: bool) -> str:
+        coordinator, key, holder = self._coordinator, self.pages.key, self.event[0]
+        if coordinator.fence.reason:
+            return f"this node is fenced: {coordinator.fence.reason}"
+        try:
+            self._unoffered_bytes += coordinator.storage.pages.save(self.pages, holder, roots)
+        except StorageError as error:
+            return f"this node's disk failed: {error}"
+        await pause(coordinator.ports, 0)
+        if self._unoffered_bytes >= (1 if is_complete else PAGES_REPLY_BYTES_MAX):
+            self._unoffered_bytes = 0
+            peers, replicas = coordinator.peers, coordinator.view.placement_of(key).other_homes
+            asked = [one for one in replicas if one not in self._left_out and peers.usable(one)]
+            found = await answers(peers, asked, lambda id_: PagesOffer(id_, key, roots, holder), _OFFER_TIMEOUT_MS)
+            self._left_out += [one for one in asked if one not in found or found[one].status != Status.OK]
+        return ""

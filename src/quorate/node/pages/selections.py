@@ -1,0 +1,176 @@
+"""A *selection* is a tree with some cells of another: those that have not expired, that a put has not seen, or that
+need marks.
+
+Finding them can take a walk over the whole collection. So a node does that in steps (`node.pages.replica.selections`),
+while the read or write that needs the selection waits. After that, only the members that have changed are looked at
+again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from itertools import islice
+from typing import Final, NamedTuple
+
+from quorate.dynamo.versions.actor import ACTOR_MAX
+from quorate.dynamo.versions.record_types import Actor, Cell, Cells, Dot, Sum, VersionVector
+from quorate.dynamo.versions.version_vectors import end_of_block
+from quorate.node.crdt.elements import amount_in
+from quorate.node.crdt.marked_sums import without_expired
+from quorate.node.pages import tree
+from quorate.node.pages.layout import Named, cells_in, paged_in
+from quorate.node.pages.long_edits import LongEdit, scattered_per_step
+from quorate.node.pages.missing import PagesMissing
+from quorate.node.pages.page_set import PageSet, Row, Rows, Selected
+
+_NEVER: Final = 1 << 64
+_BYTES_PER_STEP: Final = 1 << 18
+BEING_SELECTED: Final = "nothing was done yet: this write needs a pass over the whole collection; repeat it"
+"""The refusal of a write whose selection is not ready in time. The pass continues."""
+
+
+class Selection(NamedTuple):
+    """The cells with since ≤ HLC time < before."""
+
+    since: int = 0
+    before: int = _NEVER
+    sums_beside: Actor = 0
+    """If it is set: instead, all cells of the members that have a sum of another actor. This tree has no order."""
+    seen: tuple[Dot, ...] | None = None
+    """If it is set: instead, the cells that this clock does not cover. With `sums_beside`: the sums that it covers."""
+    grown: bool = False
+    """With `seen`: only the sums whose run may have begun within that clock. This tree has no order either."""
+    gap: tuple[int, int] = (0, 0)
+    """Without the cells from the first of these HLC times until before the second."""
+    unread_before: int = 0
+    """With `seen` alone: also the cells from before this HLC time."""
+
+    def may_be_below(self, row: Row) -> bool:
+        return row[4] >= self.since and row[3] < self.before and not (self.gap[0] <= row[3] and row[4] < self.gap[1])
+
+    def of(self, cells: Cells) -> Cells:
+        begin, end = self.gap
+        kept = [cell for cell in cells if cell.time < self.before and not begin <= cell.time < end]
+        return without_expired(tuple(kept), self.since)
+
+    def cells(self, row: Row | None, seen: VersionVector) -> Cells:
+        """`seen`: the same as the field."""
+        cells = cells_in(row) if row is not None and self.may_be_below(row) else ()
+        if self.seen is not None:
+            return tuple([cell for cell in cells if self._has_beside(cell, seen.get(cell.actor, 0))])
+        if not self.sums_beside:
+            return self.of(cells)
+        return cells if any(map(self._is_foreign_sum, cells)) else ()
+
+    def _is_foreign_sum(self, cell: Cell) -> bool:
+        return cell.actor != self.sums_beside and amount_in(cell.value) is not None
+
+    def _has_beside(self, cell: Cell, counter: int) -> bool:
+        """`counter`: of its actor in `seen`."""
+        known = end_of_block(counter)
+        if cell.counter <= known and cell.time >= self.unread_before:
+            return bool(self.sums_beside) and self._is_foreign_sum(cell)
+        if self.grown:
+            value = cell.value
+            return value.run <= known if isinstance(value, Sum) else amount_in(value) is not None
+        return not self.sums_beside
+
+
+class LongSelection(PagesMissing):
+    """The operation can be repeated when the selection from `top` is in `pages.selections`."""
+
+    def __init__(self, pages: PageSet, top: Cell, selection: Selection) -> None:
+        super().__init__(pages, ())
+        self.top = top
+        self.selection = selection
+
+
+def selected(pages: PageSet, top: Cell, selection: Selection) -> Cell | None:
+    """The cell that stands for the selection. None: it is empty. Raises `LongSelection`, `PagesMissing`."""
+    earlier = (pages.selections or {}).get((top.name, selection))
+    if earlier is not None and earlier[0] == top:
+        return earlier[1]
+    may_wait = pages.selections is not None and paged_in(top).root not in pages.made
+    if not may_wait:
+        earlier = None
+    elif not _is_short(pages, top, selection, earlier):
+        raise LongSelection(pages, top, selection)
+    edit = LongEdit(pages, None if earlier is None else earlier[1], paged_in(top).fanout)
+    for step in selecting(pages, top, selection, None if earlier is None else earlier[0], edit):
+        if step is not None:
+            raise step
+    return edit.top
+
+
+def of_foreign_sums(top: Cell, actor: Actor, seen: tuple[Dot, ...] | None = None) -> Selection:
+    """It is the same for all actors without sums here, because each attempt at a write may have a new one."""
+    has_sums = any(sums and other == actor for other, _, sums in paged_in(top).writers)
+    return Selection(sums_beside=actor if has_sums else ACTOR_MAX, seen=seen)
+
+
+def foreign_sums(top: Cell, actor: Actor) -> int:
+    """How many sums other actors have in this tree."""
+    return sum([sums for other, _, sums in paged_in(top).writers if other != actor])
+
+
+def _is_short(pages: PageSet, top: Cell, selection: Selection, earlier: Selected | None) -> bool:
+    paged = paged_in(top)
+    if earlier is None:
+        leaves = tree.leaves(pages, paged.root, tree.EMPTY, selection.may_be_below)
+        return next(islice(leaves, 1 + paged.fanout // 8, None), None) is None
+    try:
+        pairs = tree.differences(pages, paged_in(earlier[0]).root, paged.root)
+        return next(islice(pairs, scattered_per_step(paged.fanout), None), None) is None
+    except PagesMissing:
+        return False  # The earlier tree is gone.
+
+
+def selecting(
+    pages: PageSet, top: Cell, selection: Selection, source: Cell | None, edit: LongEdit
+) -> Generator[PagesMissing | None, None, None]:
+    """The steps that make `edit`, which has the selection from `source`, that from `top`.
+
+    A step that lacks pages of `top` or `source` yields the error, and is repeated.
+    """
+    after, seen = tree.EMPTY, dict(selection.seen or ())
+    while True:
+        try:
+            pairs = _next_rows(pages, top, selection, source, after)
+        except PagesMissing as missing:
+            yield missing
+            continue
+        if not pairs:
+            break
+        old: Named = {}
+        new: Named = {}
+        for after, one, other in pairs:
+            before, now = selection.cells(one, seen), selection.cells(other, seen)
+            if before != now:
+                old[after], new[after] = before, now
+        for _ in edit.change(old, new):
+            if selection.sums_beside or selection.grown:
+                edit.backlog.clear()
+            yield None
+    for _ in edit.settle():
+        yield None
+
+
+def _next_rows(
+    pages: PageSet, top: Cell, selection: Selection, source: Cell | None, after: bytes
+) -> list[tuple[bytes, Row | None, Row | None]]:
+    """For one step: names above `after`, with their rows in `source` and in `top`."""
+    paged = paged_in(top)
+    if source is None:
+        leaves = islice(tree.leaves(pages, paged.root, after, selection.may_be_below), paged.fanout)
+        return [(row[0], None, row) for rows in _one_step(leaves) for row in rows]
+    pairs = islice(tree.differences(pages, paged_in(source).root, paged.root, after), scattered_per_step(paged.fanout))
+    return [(row[0], one, other) for one, other in pairs if (row := one or other)]
+
+
+def _one_step(leaves: Iterator[Rows]) -> Iterator[Rows]:
+    size_bytes = 0
+    for rows in leaves:
+        yield rows
+        size_bytes += sum([len(row[0]) + len(row[1]) for row in rows])
+        if size_bytes > _BYTES_PER_STEP:
+            return

@@ -1,0 +1,190 @@
+"""Stores the copy of a move (`data.moves`) in other regions, before the move removes its source.
+
+Regions receive two writes in any order, and hints, anti-entropy and later writes all carry a removal. So the removal
+must not exist until the copy survives the loss of any regions that both buckets survive. That holds once all regions
+of the source's bucket have the copy. If one of them does not store the target's bucket, it takes all that do.
+
+The node that runs the move reads the copy from a majority of its replicas, and sends it as `far_copies` does.
+
+Rejected: holding back the removal from a region that is cut off, or carrying the value in the tombstone. Every kind of
+repair would have to know about pairs of keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import storage_key
+from quorate.base.limits import BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS
+from quorate.dynamo.gossip.gather import Answers
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.ring.buckets import majority
+from quorate.dynamo.ring.ring import shown_region
+from quorate.dynamo.ring.view import Placement
+from quorate.net.waits import Wait, answers_until, pause, run, together
+from quorate.node.leases.leases import are_majorities
+from quorate.node.messages import Read, ReadReply, Status
+from quorate.node.store import Failure
+
+_KNOWING: Final = (Status.OK, Status.ABSENT)
+
+_Name = tuple[bytes, bytes]
+_Homes = dict[str, tuple[int, ...]]
+"""Region → the members there that store a key."""
+
+
+def begin_move(coordinator: Coordinator, source: _Name, target: _Name) -> MovedCopy | Failure | None:
+    """See `KeyStore.begin_move`."""
+    view = coordinator.view
+    if not view.region_of or (view.bucket(source[0]).serialised and view.bucket(target[0]).serialised):
+        return None
+    copy = MovedCopy(coordinator, _stored(coordinator, source), _stored(coordinator, target))
+    return (copy.refusal() or copy) if copy.awaited() else None
+
+
+def _stored(coordinator: Coordinator, name: _Name) -> bytes:
+    view, (bucket, key) = coordinator.view, name
+    live = view.bucket_generations.read_as(bucket)
+    return storage_key(coordinator.place(view.bucket(live), live, key)[0], live, key)
+
+
+class MovedCopy:
+    """Of one move. The keys are storage keys."""
+
+    def __init__(self, coordinator: Coordinator, source: bytes, target: bytes) -> None:
+        self._coordinator = coordinator
+        self._source, self._target = source, target
+        view, placement = coordinator.view, self._placement()
+        bucket = view.bucket_of(target)
+        self.w = 0 if bucket.serialised else max(bucket.w, majority(bucket.n_max))
+        self._written_to = placement.replicas
+        self._holders = [] if placement.spans_regions else [view.region_of[placement.replicas[0]]]
+        """The regions that have the copy once it is written."""
+        self._bodies: list[bytes] = []
+        self._ends_ms = 0.0
+
+    def awaited(self) -> _Homes:
+        """The regions that need the copy and may lack it."""
+        of_source, of_target = self._homes(self._source), self._homes(self._target)
+        needed = of_source if all(region in of_target for region in of_source) else of_target
+        return {region: of_target[region] for region in needed if region not in self._holders}
+
+    def refusal(self) -> Failure | None:
+        peers = self._coordinator.peers
+        for region, homes in self.awaited().items():
+            missing = [member for member in homes if not peers.usable(member)]
+            if len(homes) - len(missing) < majority(len(homes)):
+                message = (
+                    f"this command needs a majority of the new key's replicas in {shown_region(region)}, or losing "
+                    "another region could lose the value. Nothing was moved: try again later, or copy the data now "
+                    "and remove the original later"
+                )
+                return peers.failure("unavailable", message, missing)
+        return None
+
+    def store(self, timeout_ms: int, reply: Callable[[Failure | None], None]) -> None:
+        run(self._store(timeout_ms), reply)
+
+    async def _store(self, timeout_ms: int) -> Failure | None:
+        ports, peers = self._coordinator.ports, self._coordinator.peers
+        usual_ms = ports.options.request_timeout_ms + 2 * peers.patience_ms(self._placement().keepers)
+        self._ends_ms = ports.clock.monotonic_ms() + (timeout_ms or usual_ms)
+        while not self._bodies:
+            self._bodies = await self._read()
+            if not self._bodies and not await self._may_retry():
+                return Failure("unavailable", "a majority of the new key's replicas did not answer")
+        if not timeout_ms:
+            self._ends_ms += sum(map(len, self._bodies)) // BYTES_PER_MS_MIN
+        while True:
+            await together([Wait(partial(run, self._store_in(*one))) for one in self.awaited().items()])
+            if not (awaited := self.awaited()):
+                return None
+            if not await self._may_retry():
+                regions = " and ".join(map(shown_region, awaited))
+                return Failure("unavailable", f"the new key is not yet stored in {regions}")
+
+    async def _read(self) -> list[bytes]:
+        """The distinct records of a majority of the replicas, one of which includes the copy. Empty: it has failed."""
+        coordinator, placement = self._coordinator, self._placement()
+        view, own, left_ms = coordinator.view, coordinator.ports.number, self._left_ms()
+        if not are_majorities([self._written_to], [one for one in view.names if one not in self._stopped()]):
+            return []  # The copy may have been given up with them.
+        here: Answers = {own: self._read_here()} if own in placement.homes else {}
+        read = partial(Read, remaining_ms=left_ms, ring_version=view.version, key=self._target, full=True)
+
+        def is_enough(found: Answers) -> bool:
+            knowing = [member for member, one in (here | found).items() if one.status in _KNOWING]
+            filling = [member for member, one in (here | found).items() if one.status == Status.NOT_READY]
+            return are_majorities([placement.replicas], knowing) and are_majorities(placement.sides, knowing + filling)
+
+        found = await answers_until(
+            coordinator.ports, coordinator.peers, placement.other_homes, read, left_ms, is_enough
+        )
+        return (
+            list(dict.fromkeys([one.body for one in (here | found).values() if one.body])) if is_enough(found) else []
+        )
+
+    def _read_here(self) -> ReadReply:
+        storage, key = self._coordinator.storage, self._target
+        try:
+            stored = storage.records.read_written(key)
+        except StorageError:
+            return ReadReply(0, Status.FENCED)
+        is_doubted = self._coordinator.view.bucket_of(key).serialised and storage.registers.doubts(key)
+        if is_doubted or key in storage.registers.syncing:
+            return ReadReply(0, Status.NOT_READY)
+        status = Status.NOT_READY if self._coordinator.filling.may_lack_writes(key) else Status.OK
+        return ReadReply(0, status, 0, b"" if stored is None else stored[2])
+
+    async def _store_in(self, region: str, homes: tuple[int, ...]) -> None:
+        others = [member for member in homes if member != self._coordinator.ports.number]
+        send = partial(self._coordinator.far_copies.store_on_majority, self._target)
+        for body in self._bodies:
+            if not await (send(body, others, self._left_ms()) if others else self._store_here(body)):
+                return
+        self._holders.append(region)
+
+    async def _store_here(self, body: bytes) -> bool:
+        """This node is the only replica in its region."""
+        coordinator, key = self._coordinator, self._target
+
+        def merge(resume: Callable[[bool], None]) -> None:
+            try:
+                coordinator.storage.merge(key, body, coordinator.view.bucket_of(key), _committed, resume)
+            except StorageError:
+                resume(False)
+
+        return await coordinator.storage.pages.fetched(0, key, body) and await Wait(merge)
+
+    def _homes(self, key: bytes) -> _Homes:
+        """Without the regions that the operator has given up."""
+        view, stopped = self._coordinator.view, self._stopped()
+        homes: _Homes = {}
+        for member in view.placement_of(key).keepers:
+            region = view.region_of.get(member, view.region or "")
+            homes[region] = (*homes.get(region, ()), member)
+        return {region: members for region, members in homes.items() if any(one not in stopped for one in members)}
+
+    def _stopped(self) -> Sequence[int]:
+        transition = self._coordinator.view.joint.transition
+        return () if transition is None else transition.stopped
+
+    def _placement(self) -> Placement:
+        return self._coordinator.view.placement_of(self._target)
+
+    async def _may_retry(self) -> bool:
+        ports = self._coordinator.ports
+        if self._left_ms() <= ports.options.retry_ms:
+            return False
+        await pause(ports, ports.options.retry_ms)
+        return True
+
+    def _left_ms(self) -> int:
+        return min(max(1, int(self._ends_ms - self._coordinator.ports.clock.monotonic_ms())), REQUEST_TIMEOUT_MAX_MS)
+
+
+def _committed(resume: Callable[[bool], None], durable: bool) -> None:
+    resume(durable)

@@ -1,1 +1,0 @@
-"""Keys of buckets without conflicts, decided by their replicas (`core.registers`)."""

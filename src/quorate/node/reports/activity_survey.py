@@ -1,0 +1,97 @@
+"""Gathers the hot keys, large keys, slow commands and history of all members (`node.reports.activity`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+import msgspec
+
+from quorate.base.keyspace import bucket_name
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.net.waits import Wait, answers, run, together
+from quorate.node.messages import ActivityAsk, ActivityReply, Status
+from quorate.node.reports.activity import (
+    TOP_MAX,
+    HistoryDocument,
+    HotKey,
+    NodeHistory,
+    SlowEntry,
+    TopDocument,
+    merged_top,
+    text_of,
+)
+from quorate.node.reports.command_log import CommandLog
+from quorate.node.reports.large_keys import LargeKeys
+
+T = TypeVar("T")
+
+TIMEOUT_MS: Final = 3_000
+
+
+class ActivityReports:
+    """Implements `node.reports.activity.Activity`. `own_history(since_ms)` gives this node's part of the history."""
+
+    def __init__(self, coordinator: Coordinator, log: CommandLog, own_history: Callable[[int], NodeHistory]) -> None:
+        self._ports = coordinator.ports
+        self._view = coordinator.view
+        self._peers = coordinator.peers
+        self._traffic = coordinator.load.traffic
+        self._log = log
+        self._own_history = own_history
+        self._large_keys = LargeKeys(coordinator)
+        self._peers.dispatch.register({ActivityAsk: self._on_ask, ActivityReply: self._peers.dispatch.on_reply})
+
+    def end_period(self) -> None:
+        """Call this every `STEP_MS`."""
+        self._traffic.end_period(self._ports.clock.monotonic_ms())
+        run(self._large_keys.check_grown(), lambda _: None)
+
+    def stop(self) -> None:
+        self._large_keys.stop()
+
+    def top(self, reply: Callable[[TopDocument], None]) -> None:
+        run(self._gather(TopDocument, True, 0), lambda parts: reply(merged_top(*parts)))
+
+    def history(self, since_ms: int, reply: Callable[[HistoryDocument], None]) -> None:
+        now_ms = self._ports.clock.wall_ms()
+        run(self._gather(NodeHistory, False, since_ms), lambda parts: reply(HistoryDocument(now_ms, *parts)))
+
+    async def _gather(self, kind: type[T], top: bool, since_ms: int) -> tuple[dict[str, T], list[str]]:
+        """The parts by node, and the nodes that sent none."""
+        view, peers = self._view, self._peers
+        asked = [one for one in view.other_numbers if peers.usable(one)]
+
+        def question(number: int) -> ActivityAsk:
+            return ActivityAsk(number, top, since_ms)
+
+        here = Wait[dict[int, ActivityReply]](
+            lambda resume: run(self._answer(question(0)), lambda one: resume({self._ports.number: one}))
+        )
+        mine, theirs = await together([here, answers(peers, asked, question, TIMEOUT_MS)])
+        replies = mine | theirs
+        parts = {peers.names([one])[0]: msgspec.json.decode(replies[one].report, type=kind) for one in sorted(replies)}
+        return parts, peers.names([one for one in view.other_numbers if one not in replies])
+
+    def _on_ask(self, member: int, message: ActivityAsk, age_ms: float) -> None:
+        def send(reply: ActivityReply) -> None:
+            self._ports.transport.send(member, reply)
+
+        run(self._answer(message), send)
+
+    async def _answer(self, ask: ActivityAsk) -> ActivityReply:
+        part = await self._own_top() if ask.top else self._own_history(ask.since_ms)
+        return ActivityReply(ask.id, Status.OK, msgspec.json.encode(part))
+
+    async def _own_top(self) -> TopDocument:
+        clock, name = self._ports.clock, self._peers.names([self._ports.number])[0]
+        hot = [
+            HotKey(text_of(bucket_name(bucket)), text_of(key), key, reads, writes)
+            for bucket, key, reads, writes in self._traffic.hottest(clock.monotonic_ms())
+        ]
+        slow = [
+            SlowEntry(name, one.unix_ms, one.duration_us / 1000, [text_of(part) for part in one.arguments], one.address)
+            for one in self._log.slowest(clock.wall_ms(), TOP_MAX)
+        ]
+        large = await self._large_keys.largest()
+        return TopDocument(hot, large, slow, self._large_keys.searched)

@@ -1,0 +1,46 @@
+"""The type, size and lifetime of a key. `MEMORY USAGE`, `quorate top` and the console all show these figures."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from quorate.node.crdt.elements import HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM
+from quorate.node.pages.layout import paged_in
+from quorate.node.store import GetResult
+
+TYPES: Final = {
+    HASH: "hash",
+    HYPERLOGLOG: "hyperloglog",
+    LIST: "list",
+    SET: "set",
+    SORTED_SET: "sorted-set",
+    STREAM: "stream",
+}
+_NUMBER_BYTES: Final = 8
+
+
+class KeySummary(NamedTuple):
+    type: str
+    """`none`, `string`, or one of `TYPES`."""
+    size_bytes: int
+    """Of one copy of the key and its values, before compression. A paged collection includes its members' versions."""
+    expiry_ms: int
+    """Unix milliseconds; 0: never."""
+
+
+def summary_of(key: bytes, found: GetResult) -> KeySummary:
+    collection = found.collection
+    if collection is None:
+        if not found.siblings:
+            return KeySummary("none", 0, 0)
+        size_bytes = sum([len(sibling.value) for sibling in found.siblings])
+        return KeySummary("string", len(key) + size_bytes, found.siblings[-1].expiry_ms)
+    if collection.is_paged:
+        size_bytes = paged_in(collection.cells[0]).size_bytes
+    else:
+        size_bytes = sum([len(cell.name) + _value_bytes(cell.value) for cell in collection.cells])
+    return KeySummary(TYPES[collection.cells[0].name[:1]], len(key) + size_bytes, collection.expiry_ms)
+
+
+def _value_bytes(value: object) -> int:
+    return len(value) if isinstance(value, bytes) else 0 if value is None else _NUMBER_BYTES

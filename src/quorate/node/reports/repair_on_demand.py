@@ -1,0 +1,170 @@
+"""Repair on demand: one full pass of anti-entropy now, from this node to all others, with its progress.
+
+First every record of this node is read and checked against its checksum (the hash trees are made anew from a scan), so
+that damage that nobody has read yet is found; then the node compares with each other member. A pass on every node of
+the cluster in turn, which is what `quorate repair` does, thus verifies and compares everything there is.
+
+Invariants: one pass at a time, and no scheduled exchange beside it; it waits for nothing without a bound.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any, Final
+
+from quorate.base.node_ports import Ports
+from quorate.base.read_only import Fence
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.repair.anti_entropy import AntiEntropy
+from quorate.dynamo.repair.exchange import ExchangeFigures, PartitionFigures
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.storage import Storage
+from quorate.net.waits import pause, run
+
+log = logging.getLogger(__name__)
+
+RUNNING: Final = ("verifying", "comparing")
+PROGRESS_MS: Final = 200.0
+POLL_MS: Final = 50.0
+VERIFY_STALL_MS: Final = 60_000.0
+"""The scan has not finished a single partition for so long: it will not."""
+RETRIES_MAX: Final = 30
+RETRY_MS: Final = 1_000.0
+"""A peer whose trees are being made anew is asked again for half a minute."""
+
+
+class Repair:
+    """The pass that runs, or the last one that did."""
+
+    def __init__(
+        self, ports: Ports, fence: Fence, view: ClusterView, peers: Peers, storage: Storage, anti_entropy: AntiEntropy
+    ) -> None:
+        self._ports = ports
+        self._fence = fence
+        self._view = view
+        self._peers = peers
+        self._storage = storage
+        self._anti_entropy = anti_entropy
+        self._state = "idle"
+        self._bucket = b""
+        self._reason = ""
+        self._damaged = 0
+        self._verified = 0
+        self._progress: dict[int, dict[str, Any]] = {}
+        self._began_ms = 0.0
+        self._ended_ms = 0.0
+
+    def begin(self, bucket: bytes = b"") -> None:
+        """Start a pass over all buckets, or over one; if one is under way, that one goes on instead."""
+        if self._state in RUNNING:
+            return
+        self._state, self._bucket, self._reason = "verifying", bucket, ""
+        self._damaged = self._verified = 0
+        self._progress = {member: {"state": "waiting"} for member in self._view.other_numbers if self._shares(member)}
+        self._began_ms = self._ended_ms = self._ports.clock.monotonic_ms()
+        run(self._pass(), lambda result: None)
+
+    def status(self, reply: Callable[[dict[str, Any]], None]) -> None:
+        """`document`, at once if no pass is under way, else in a moment: so looking on needs no clock."""
+        if self._state in RUNNING:
+            self._ports.scheduler.call_later(PROGRESS_MS, lambda: reply(self.document()))
+        else:
+            reply(self.document())
+
+    def document(self) -> dict[str, Any]:
+        """Where the pass is, JSON-able."""
+        end_ms = self._ports.clock.monotonic_ms() if self._state in RUNNING else self._ended_ms
+        return {
+            "state": self._state,
+            "bucket": self._bucket.decode(errors="backslashreplace") or None,
+            "reason": self._reason,
+            "partitions": self._view.ring.partitions,
+            "verified": self._verified,
+            "damaged": self._damaged,
+            "peers": {self._peers.names([member])[0]: dict(peer) for member, peer in self._progress.items()},
+            "received": sum(peer.get("received", 0) for peer in self._progress.values()),
+            "sent": sum(peer.get("sent", 0) for peer in self._progress.values()),
+            "complete": self._state == "done" and all(peer["state"] == "done" for peer in self._progress.values()),
+            "seconds": round((end_ms - self._began_ms) / 1000, 1),
+        }
+
+    def _shares(self, member: int) -> bool:
+        view = self._view
+        n_values = [view.bucket(self._bucket).scheme] if self._bucket else self._storage.trees.schemes()
+        return any(found.stores and member in found.partners for n in n_values for found in view.placements_of(n))
+
+    async def _pass(self) -> None:
+        await self._anti_entropy.hold()
+        try:
+            if await self._verify():
+                self._state = "comparing"
+                for member in self._progress:
+                    await self._compare(member)
+                self._state = "done"
+        except Exception:
+            self._state, self._reason = "failed", "an error has ended it; see the node's log"
+            raise
+        finally:
+            self._ended_ms = self._ports.clock.monotonic_ms()
+            self._anti_entropy.release()
+
+    async def _verify(self) -> bool:
+        """Make all trees anew; false if that comes to no end."""
+        trees = self._storage.trees
+        trees.rebuild_all()
+        n = trees.schemes()[0]
+        moved_ms = self._ports.clock.monotonic_ms()
+        while self._verified < self._view.ring.partitions:
+            await pause(self._ports, POLL_MS)
+            before = self._verified
+            self._verified = sum(trees.ready(partition, n) for partition in range(self._view.ring.partitions))
+            self._damaged = trees.report()["damaged_records"]
+            now_ms = self._ports.clock.monotonic_ms()
+            if self._verified > before:
+                moved_ms = now_ms
+            elif self._fence.reason or now_ms - moved_ms > VERIFY_STALL_MS:
+                self._state = "failed"
+                self._reason = self._fence.reason or "the scan of this node's records has stopped"
+                return False
+        return True
+
+    async def _compare(self, member: int) -> None:
+        """Exchange with `member` until everything shared was compared, or that proves impossible."""
+        peer = self._progress[member]
+        peer.update(state="comparing", reason="", received=0, sent=0, differed=0, exchanges=0)
+        for _ in range(1 + RETRIES_MAX):
+            if not self._peers.usable(member):
+                peer.update(state="unreachable", reason="it is not connected, or does not answer")
+                return
+            exchange = self._anti_entropy.exchange(member, self._note, self._bucket)
+            received, sent = peer["received"], peer["sent"]
+            self._show(peer, exchange.figures, received, sent)
+            figures = await self._anti_entropy.exchange_with(member, exchange)
+            self._show(peer, figures, received, sent)
+            if figures.complete:
+                peer["state"] = "done"
+                return
+            if figures.ended_because:
+                peer.update(state="given up", reason=figures.ended_because)
+                return
+            await pause(self._ports, RETRY_MS)
+        peer.update(state="given up", reason="some partitions could not be compared; see the node's log")
+
+    def _show(self, peer: dict[str, Any], figures: ExchangeFigures, received: int, sent: int) -> None:
+        peer.update(
+            shared=figures.shared,
+            compared=figures.compared,
+            differed=peer["differed"] + figures.differed,
+            unhashed=figures.unhashed,
+            unready=figures.unhashed,  # Its name in the first release.
+            failed=figures.failed,
+            received=received + figures.received,
+            sent=sent + figures.sent,
+        )
+
+    def _note(self, member: int, found: PartitionFigures) -> None:
+        peer = self._progress[member]
+        peer["compared"] = peer.get("compared", 0) + 1
+        if not self._bucket:
+            self._anti_entropy.note(member, found)

@@ -1,0 +1,142 @@
+"""Writes many records to their replicas with one message for each member.
+
+A replica treats a block as it would treat a `Write` of each record: only before the deadline, under the same ring, and
+while it accepts writes. It checks this before every step, because the block waits for its turns. A block that is given
+up halfway does no harm, as the sender repeats it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Annotated, Final
+
+import msgspec
+
+from quorate.base.errors import PeerError
+from quorate.base.keyspace import is_storage_key
+from quorate.base.limits import BLOCK_RECORDS_MAX, BLOCKS_WAITING_MAX
+from quorate.base.node_ports import Ports
+from quorate.base.ranges import Body, StorageKey
+from quorate.base.read_only import Fence
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.repair.blocks import Block, BlockMerge
+from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.storage import Storage
+from quorate.net.waits import Wait, answer, run, together
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.messages import BlockReply, Status, WriteBlock
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(
+    Annotated[list[tuple[StorageKey, Body]], msgspec.Meta(max_length=BLOCK_RECORDS_MAX)]
+).decode
+
+
+class _Refused(Exception):
+    def __init__(self, status: Status) -> None:
+        self.status = status
+
+
+class BlockWrites:
+    """Both sides, of one node."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        fence: Fence,
+        view: ClusterView,
+        peers: Peers,
+        load: Load,
+        rings: RingKeeper,
+        storage: Storage,
+        filling: Filling,
+    ) -> None:
+        self._ports = ports
+        self._fence = fence
+        self._view = view
+        self._peers = peers
+        self._transfers = load.transfers
+        self._rings = rings
+        self._storage = storage
+        self._filling = filling
+        self._waiting = 0
+        peers.dispatch.register({WriteBlock: self._on_block, BlockReply: peers.dispatch.on_reply})
+
+    async def write(self, blocks: Mapping[int, Block], timeout_ms: int) -> dict[int, list[bytes]]:
+        """Store each block on its member. Returns the members that have stored all of theirs, each with the keys that
+        were not new to it."""
+        members = [member for member in blocks if self._peers.usable(member)]
+        replies = await together(self._written(member, blocks[member], timeout_ms) for member in members)
+        stored: dict[int, list[bytes]] = {}
+        for member, reply in zip(members, replies, strict=True):
+            block = blocks[member]
+            if reply is not None and reply.status == Status.OK and max(reply.not_new, default=0) < len(block):
+                stored[member] = [block[place][0] for place in reply.not_new]
+        return stored
+
+    def _written(self, member: int, block: Block, timeout_ms: int) -> Wait[BlockReply | None]:
+        version = self._view.version
+        if member == self._ports.number:
+            return Wait(partial(self._store, WriteBlock(0, timeout_ms, version, b""), block, 0.0))
+        body = _encode(block)
+        self._transfers.count_bytes(len(body))
+        return answer(self._peers, member, lambda number: WriteBlock(number, timeout_ms, version, body), timeout_ms)
+
+    def _on_block(self, member: int, message: WriteBlock, age_ms: float) -> None:
+        if message.remaining_ms <= age_ms:
+            self._ports.count("expired_requests_dropped")
+            return
+        if message.ring_version != self._view.version and self._rings.admits(member, message, age_ms) is None:
+            return  # It is delivered again when this node has that ring.
+        try:
+            block = _decode(message.body)
+        except ValueError as error:
+            raise PeerError(f"a peer sent a block that cannot be read: {error}") from error
+        partitions = self._view.ring.partitions
+        if not all(is_storage_key(key, partitions) for key, _ in block):
+            raise PeerError("a peer sent a block with an invalid key")
+        self._transfers.count_bytes(len(message.body))
+
+        def reply(outcome: BlockReply) -> None:
+            self._ports.transport.send(member, outcome)
+
+        self._store(message, block, age_ms, reply)
+
+    def _store(self, request: WriteBlock, block: Block, age_ms: float, reply: Callable[[BlockReply], None]) -> None:
+        if self._waiting >= BLOCKS_WAITING_MAX:
+            reply(BlockReply(request.id, Status.OVERLOADED))
+        else:
+            run(self._stored(request, block, age_ms), reply)
+
+    async def _stored(self, request: WriteBlock, block: Block, age_ms: float) -> BlockReply:
+        clock = self._ports.clock
+        deadline_ms = clock.monotonic_ms() + request.remaining_ms - age_ms
+
+        async def step() -> None:
+            await self._transfers.step()
+            if clock.monotonic_ms() >= deadline_ms:
+                raise _Refused(Status.OVERLOADED)
+            self._check(request, block)
+
+        merge = BlockMerge(self._view, self._storage, block)
+        self._waiting += 1
+        try:
+            await merge.run(step)
+        except _Refused as refusal:
+            return BlockReply(request.id, refusal.status)
+        finally:
+            self._waiting -= 1
+        return BlockReply(request.id, Status.OK if merge.stored == len(block) else Status.FENCED, merge.not_new)
+
+    def _check(self, request: WriteBlock, block: Block) -> None:
+        """Raises `_Refused` unless this node may store the block now."""
+        if request.ring_version != self._view.version:
+            raise _Refused(Status.STALE_RING)
+        if self._fence.reason or not self._view.serves:
+            raise _Refused(Status.FENCED)
+        held_back = self._filling.held_back
+        if held_back and any(key[0] << 8 | key[1] in held_back for key, _ in block):
+            raise _Refused(Status.NOT_READY)

@@ -1,0 +1,101 @@
+"""Which records of a backup a merge may combine with what the cluster holds.
+
+`sync` takes an event that a clock does not cover for a write that its replica has missed. That is wrong for a key that
+was a register on either side, whatever its bucket is now:
+
+- A backup can hold a proposal that was never decided. No later write covers it, not even a delete.
+- A register drops old actors from its clock (`registers.shortened`), so their overwritten values look new.
+
+Such a record is therefore never combined with another: it only replaces a version that it was made from. The node that
+restores it decides this from the copies of all replicas, because one replica may be behind.
+
+Rejected: refusing the whole merge if `conflicts` has changed (the ring does not record that for each bucket, and lost
+keys could not be filled in).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import Enum
+from functools import reduce
+
+from quorate.dynamo.versions.actor import member_of
+from quorate.dynamo.versions.dotted_version_vectors import sync
+from quorate.dynamo.versions.last_write_wins import unbeaten
+from quorate.dynamo.versions.record import LIFETIME_CHANGED, Record, VersionVector
+from quorate.dynamo.versions.record_types import Paged
+from quorate.dynamo.versions.version_vectors import descends
+from quorate.node.consensus.registers import CLOCK_ENTRIES_MAX, latest, pending_of
+from quorate.node.crdt.elements import has_names, value_cells
+from quorate.node.expiry.key_epochs import generation_of
+
+
+class Source(Enum):
+    """The kind of bucket that records were backed up from. The values are words of `KV.RESTORE MERGE`."""
+
+    WRITABLE = b"WRITABLE"
+    """An always-writable bucket."""
+    REGISTERS = b"REGISTERS"
+    """A `conflicts=none` bucket with another name, or of another cluster."""
+    OWN_REGISTERS = b"OWN-REGISTERS"
+    """The bucket that they are merged into, when it had `conflicts=none`."""
+
+
+def may_merge(record: Record, source: Source, copies: Sequence[Record], serialised: bool) -> bool:
+    """True if `record` may go to replicas that hold `copies`. `serialised`: their bucket has `conflicts=none`."""
+    if not copies:
+        return True
+    held = latest(copies, _strings_synced) if serialised else reduce(_strings_synced, copies)
+    if pending_of(held) is not None or _have_dropped_each_other(record, held):
+        return False
+    if record.clock == held.clock:
+        return True  # An earlier attempt may have reached too few replicas.
+    if source is Source.OWN_REGISTERS and (not serialised or _has_changed_lifetime(held)):
+        return False  # The conversion has brought every decided write to all replicas.
+    if serialised or source is not Source.WRITABLE:
+        return descends(record.clock, held.clock)
+    return not (_may_have_forgotten(held.clock, record.clock) or _may_have_forgotten(record.clock, held.clock))
+
+
+def holds_expired_of(record: Record, copies: Sequence[Record], now_ms: int) -> bool:
+    """True if `copies` have cells that `record` knows, from a time that has expired in it.
+
+    If the record came without its cells of that time, it would remove them. So see `outlives` first.
+    """
+    since = generation_of(record, now_ms).since
+    related = [copy for copy in copies if not copy.clock.keys().isdisjoint(record.clock)]
+    cells = [cell for copy in related for cell in value_cells(copy.cells)]
+    return any((cell.value.oldest if isinstance(cell.value, Paged) else cell.time) < since for cell in cells)
+
+
+def outlives(copy: Record, record: Record, now_ms: int) -> bool:
+    """True if `copy` knows a longer lifetime: what lives in it began at a time that has expired in `record`."""
+    found = generation_of(copy, now_ms)
+    if not found.lives:
+        return False
+    began = found.since if has_names(copy.cells) else found.siblings[0].time
+    return began < generation_of(record, now_ms).since
+
+
+def _strings_synced(left: Record, right: Record) -> Record:
+    """Without the cells, which may need pages."""
+    return sync(Record(left.clock, left.siblings), Record(right.clock, right.siblings))
+
+
+def _have_dropped_each_other(record: Record, held: Record) -> bool:
+    """The conversion has kept another sibling than the restore, because a lifetime was changed after the backup."""
+    left, right = [Record(one.clock, unbeaten(one.siblings)) for one in (record, held)]
+    return bool(left.siblings and right.siblings) and not sync(left, right).siblings
+
+
+def _has_changed_lifetime(held: Record) -> bool:
+    """Only an always-writable bucket does this without a new version."""
+    return any(sibling.kind >= 2 * LIFETIME_CHANGED for sibling in held.siblings)
+
+
+def _may_have_forgotten(clock: VersionVector, other: VersionVector) -> bool:
+    """True if `clock` is as long as a shortened one, and lacks an actor of `other` that is older than one it has."""
+    if len(clock) < CLOCK_ENTRIES_MAX // 2:
+        return False
+    last = {member_of(actor): actor for actor in sorted(clock)}
+    return any(actor not in clock and actor < last.get(member_of(actor), 0) for actor in other)

@@ -1,0 +1,73 @@
+"""Records of several stores as one: their sorted streams are merged on the fly, and each key comes out once.
+
+Stores that were copied at slightly different moments hold different versions of some keys. `sync` joins them as it
+does between replicas, so the result has every sibling that no copy has overwritten. Memory holds one record of each
+stream, and the versions of one key.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial, reduce
+from itertools import zip_longest
+
+from quorate.dynamo.versions.dotted_version_vectors import sync
+from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.dynamo.versions.record_types import NO_BALLOT
+from quorate.node.consensus.registers import Merge, decode_register, joined
+
+StoredRecord = tuple[bytes, bytes]
+"""(storage key, body)"""
+
+
+def merged_records(
+    streams: Sequence[Iterable[StoredRecord]],
+    is_register: Callable[[bytes], bool] = lambda key: True,
+    merge: Callable[[bytes, Record, Record], Record] = lambda key, left, right: sync(left, right),
+) -> Iterator[StoredRecord]:
+    """All records of `streams`, with one record for each key. The keys of each stream must be strictly ascending.
+
+    `is_register(storage key)`: false if its bucket is always writable, where a ballot must not displace a later write.
+    """
+    iterators = [iter(stream) for stream in streams]
+    ahead: list[tuple[bytes, bytes, int]] = []  # A heap of (key, body, stream), of the streams that are not current.
+    current = list(range(len(iterators)))
+    while True:
+        # The replicas of a partition mostly have equal records. As long as they do, the heap is not needed.
+        for heads in zip_longest(*[iterators[number] for number in current]):
+            first = heads[0]
+            if first is None or heads.count(first) < len(heads) or (ahead and ahead[0][0] <= first[0]):
+                for number, head in zip(current, heads, strict=True):
+                    if head is not None:
+                        heapq.heappush(ahead, (*head, number))
+                break
+            yield first
+        if not ahead:
+            return
+        key, bodies, current = _pop_first_key(ahead)
+        if len(bodies) == 1:
+            yield key, bodies[0]
+        else:
+            yield key, (joined if is_register(key) else _synced)(bodies, partial(merge, key))
+
+
+def _pop_first_key(heap: list[tuple[bytes, bytes, int]]) -> tuple[bytes, list[bytes], list[int]]:
+    """(the smallest key, its distinct bodies in order, the streams that had it)"""
+    key = heap[0][0]
+    bodies: list[bytes] = []
+    numbers = []
+    while heap and heap[0][0] == key:
+        _, body, number = heapq.heappop(heap)
+        numbers.append(number)
+        if not bodies or body != bodies[-1]:
+            bodies.append(body)
+    return key, bodies, numbers
+
+
+def _synced(bodies: Sequence[bytes], merge: Merge) -> bytes:
+    """The merge of all copies. Of those that date from a time as `conflicts=none`, only the highest ballot counts."""
+    copies = [decode_register(body) for body in bodies]
+    highest = max(copy.ballot for copy in copies)
+    counting = [body for body, copy in zip(bodies, copies, strict=True) if copy.ballot in (NO_BALLOT, highest)]
+    return encode_record(reduce(merge, map(decode_record, counting)))

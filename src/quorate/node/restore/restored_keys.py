@@ -1,0 +1,44 @@
+"""What became of a record of a backup, judged by a read after it was merged into the cluster."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from quorate.dynamo.versions.record import Cells, Record
+from quorate.dynamo.versions.version_vectors import descends
+from quorate.node.crdt.elements import COUNTER
+from quorate.node.pages.layout import are_paged, paged_in
+from quorate.node.store import GetResult, got
+
+Outcome = Literal["restored", "tombstones", "deleted_since", "written_since"]
+"""`tombstones`: the key was deleted in the backup, or has expired."""
+
+
+def outcome_of(record: Record, found: GetResult, now_ms: int) -> Outcome:
+    """A key counts as restored if readers see at least one of the backup's values, elements or increments."""
+    backed_up = got(record, 0, now_ms)
+    if not backed_up.found:
+        return "tombstones"
+    if not found.found:
+        return "deleted_since"
+    if backed_up.collection is not None:
+        cells = () if found.collection is None else found.collection.cells
+        if are_paged(cells) or backed_up.collection.is_paged:  # Comparing the members would read every page.
+            shown = not _writers(cells).isdisjoint(_writers(backed_up.collection.cells))
+        else:
+            shown = not {cell.dot for cell in cells}.isdisjoint(cell.dot for cell in backed_up.collection.cells)
+    else:
+        shown = any(one.value == other.value for one in backed_up.siblings for other in found.siblings)
+        if _is_counter(backed_up) and _is_counter(found):  # Others may have added to it.
+            shown = shown or descends(found.context.clock, record.clock)
+    return "restored" if shown else "written_since"
+
+
+def _is_counter(found: GetResult) -> bool:
+    return any(mark.name == COUNTER for mark in found.context.marks)
+
+
+def _writers(cells: Cells) -> set[int]:
+    if are_paged(cells):
+        return {actor for actor, _, _ in paged_in(cells[0]).writers}
+    return {cell.actor for cell in cells}

@@ -1,0 +1,456 @@
+"""Restoring: records of a backup come in, whole, and are merged into those of their replicas.
+
+A record goes to all replicas of its key, as in a repair, so it mints no version and can be sent again at any time. When
+W replicas have it, the key is read back, because a later write or delete may hide it. Anti-entropy brings the record to
+the other replicas.
+
+The records of a batch travel in one block for each member (`block_writes`), and a key that was
+new to all its replicas is not read back. Large collections, and clusters with several regions, get a message for each
+record.
+
+A merge into a bucket that may hold keys first reads the copies of each key, and leaves out the records that must not be
+combined with them (`node.restore.merged_backups`).
+
+Before the first one, every member goes on with epochs above those in the backup (`begin`). The members of the cluster
+that was backed up had the same numbers. An epoch that both clusters had used for one key would make two different
+writes look like one, or a context from before look as if it had seen a later write.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.keyspace import bucket_name, canonical_name, prefix_end, slot_of_name, storage_key
+from quorate.base.limits import (
+    BLOCK_RECORDS_MAX,
+    BYTES_PER_MS_MIN,
+    EXCHANGE_RECORDS_PER_OPERATION,
+    REQUEST_TIMEOUT_MAX_MS,
+    RESTORE_BATCHES_MAX,
+)
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Space
+from quorate.base.read_only import Fence
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.ring.buckets import is_read_only
+from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
+from quorate.dynamo.versions.actor import BIRTH_RANDOM_BITS, first_epoch
+from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
+from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.dynamo.versions.record_types import NO_BALLOT
+from quorate.dynamo.versions.storage import Storage
+from quorate.net.waits import Wait, admission, answers, pause, run, together
+from quorate.node.buckets.bucket_epochs import NOT_STAGED
+from quorate.node.buckets.bucket_ranges import first_bucket
+from quorate.node.buckets.conversion_rules import revives_cells, settled
+from quorate.node.buckets.revived_elements import without_revived
+from quorate.node.consensus.registers import decode_register, encode_register, trace_in
+from quorate.node.expiry.key_epochs import lives
+from quorate.node.messages import Read, Status, Write
+from quorate.node.pages.layout import is_paged, paged_bytes
+from quorate.node.pages.page_set import is_page
+from quorate.node.restore.block_writes import BlockWrites
+from quorate.node.restore.merged_backups import Source, holds_expired_of, may_merge, outlives
+from quorate.node.restore.restored_keys import outcome_of
+from quorate.node.store import Admin, Failure, GetRequest, GetResult, RestoredRecord
+from quorate.node.tombstones.stamps import time_of
+
+WRITE_TIMEOUT_MS: Final = 5_000
+PARTITIONS_PER_TURN: Final = 32
+READS_AT_ONCE: Final = 32
+READ_ATTEMPTS_MAX: Final = 4
+EPOCHS_AHEAD_MAX: Final = (366 * 86_400_000) << BIRTH_RANDOM_BITS
+"""A year: no cluster's clocks were further ahead."""
+_PLAIN_RECORD: Final = 0x93
+"""The first byte of a record that has no field for a ballot."""
+_END: Final = b"\xff\xff\xff"
+_ANSWERS: Final = (Status.OK, Status.ABSENT, Status.NOT_READY, Status.DAMAGED)
+"""A replica that has lost records answers with what it has: the merge may be what refills it."""
+_BUSY: Final = Failure("overloaded", "this node is already restoring as many records as it can", retry_after_ms=100)
+
+
+class Restoring:
+    """See `node.store.Store.begin_restore` and `restore`."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        fence: Fence,
+        view: ClusterView,
+        peers: Peers,
+        load: Load,
+        storage: Storage,
+        coordinator: Coordinator,
+        blocks: BlockWrites,
+    ) -> None:
+        self._blocks = blocks
+        self._ports = ports
+        self._fence = fence
+        self._view = view
+        self._peers = peers
+        self._load = load
+        self._storage = storage
+        self._coordinator = coordinator
+        self._far_copies = coordinator.far_copies
+        self._batches = 0
+
+    def begin(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
+        if known_epoch > first_epoch(self._ports.clock.wall_ms(), 0) + EPOCHS_AHEAD_MAX:
+            problem = "this node's clock is more than a year behind that of the cluster that was backed up: set it"
+            reply(Failure("caller", problem))
+        elif not self._serves():
+            reply(self._refusal())
+        else:
+            self._storage.epochs.pass_over(known_epoch, lambda: run(self._look(bucket), reply))
+
+    def hold(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
+        held = self._coordinator.write_holds.hold(bucket, duration_ms)
+        reply(Admin({"held_ms": duration_ms}) if held else _BUSY)
+
+    async def _look(self, bucket: bytes) -> Admin | Failure:
+        """Is there anything in this bucket, or anywhere? Tombstones count: a merge would respect them."""
+        if not self._serves():
+            return self._refusal()
+        try:
+            self._storage.commits.flush()
+            if not bucket:
+                found = bool(self._storage.hints.by_home) or await self._holds_live_bucket()
+            else:
+                found = False
+                for partition in range(self._view.ring.partitions):
+                    prefix = storage_key(partition, self._view.bucket_generations.live(bucket), b"")
+                    found = found or self._holds(prefix, prefix_end(prefix))
+                    if partition % PARTITIONS_PER_TURN == 0:
+                        await pause(self._ports, 0)
+        except StorageError as error:
+            return Failure("unavailable", str(error))
+        return Admin({"empty": not found, **self._bucket_states()})
+
+    def _bucket_states(self) -> dict[str, Any]:
+        """For a merge, which leaves out buckets that are read-only, or were replaced after the backup."""
+        metadata = self._view.metadata
+        table = metadata.bucket_generations
+        stamps = self._storage.stamps.stamps
+        return {
+            "cluster_id": metadata.ring.cluster_id,
+            "compares": True,
+            "grace_ms": max(self._ports.options.grace_ms, self._ports.options.collect_quiet_ms),
+            "collected_ms": max([time_of(collected) for _, collected in stamps.values()], default=0),
+            "freed": table.freed or 0,
+            "live": {"": table.shared.live, **{name.hex(): entry.live for name, entry in table.buckets.items()}},
+            "read_only": [name.hex() for name, settings in metadata.buckets.buckets.items() if settings.read_only],
+        }
+
+    async def _holds_live_bucket(self) -> bool:
+        start = b""
+        while prefix := first_bucket(self._ports.engine, start, _END):
+            if self._view.bucket_generations.is_live(prefix[3:]):
+                return True
+            start = prefix_end(prefix)
+            await pause(self._ports, 0)
+        return False
+
+    def _holds(self, start: bytes, end: bytes) -> bool:
+        return next(self._ports.engine.scan(Space.DATA, start, end), None) is not None
+
+    def take(
+        self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None], source: Source | None = None
+    ) -> None:
+        if not self._serves():
+            reply(self._refusal())
+            return
+        if self._batches >= RESTORE_BATCHES_MAX:
+            reply(_BUSY)
+            return
+        self._batches += 1
+
+        def done(result: Admin | Failure) -> None:
+            self._batches -= 1
+            reply(result)
+
+        run(self._take(records, source), done)
+
+    async def _take(self, records: Sequence[RestoredRecord], source: Source | None) -> Admin | Failure:
+        if self._sends_blocks():
+            await self._load.transfers.step()
+        else:
+            await admission(self._ports, self._load.background, 1 + len(records) // EXCHANGE_RECORDS_PER_OPERATION)
+        table = self._view.bucket_generations
+        named = dict.fromkeys([one for one, _, _ in records])
+        buckets = {one: table.live(one) if one == bucket_name(one) else one for one in named}
+        records = [(buckets[one], key, body) for one, key, body in records]
+        if any(map(table.is_retired, buckets.values())):
+            return Failure("caller", NOT_STAGED)
+        if any(map(table.is_closed, buckets.values())):
+            return Failure("unavailable", "the ring is being changed; restore again")
+        if read_only := [one for one in buckets.values() if self._view.bucket(one).read_only and table.is_live(one)]:
+            return Failure("caller", is_read_only(bucket_name(read_only[0])))
+        try:
+            now_ms = self._ports.clock.wall_ms()
+            writes = [_Restored(self._view, record, now_ms) for record in records if not is_page(record[2])]
+            self._take_pages(records, writes)
+        except StorageError as error:
+            return Failure("unavailable", f"a large collection cannot be stored: {error}; restore again")
+        except msgspec.DecodeError as error:
+            return Failure("caller", f"a record of the backup cannot be read: {error}")
+        sent = writes if source is None else await self._mergeable(writes, source, now_ms)
+        if sent is None:
+            return Failure("unavailable", "the present keys cannot be read; see `quorate status`, and restore again")
+        if not await self._drop_revived(sent, now_ms):
+            return Failure("unavailable", "the expired members of a large collection cannot be left out; restore again")
+        return await self._send(writes, sent)
+
+    async def _drop_revived(self, writes: list[_Restored], now_ms: int) -> bool:
+        """Leave out the expired cells that would live in their new bucket. False: that has failed."""
+        for write in writes:
+            if write.reviving is not None:
+                record = await without_revived(self._storage.pages, write.key, write.reviving, now_ms)
+                if record is None:
+                    return False
+                write.become(record)
+        return True
+
+    async def _send(self, writes: list[_Restored], sent: list[_Restored]) -> Admin | Failure:
+        """Store those of `writes` that are to be `sent`, and count all."""
+        table = self._view.bucket_generations
+        if self._sends_blocks() and len(sent) <= BLOCK_RECORDS_MAX and not any(write.is_paged for write in sent):
+            stored = await self._stored_in_blocks(sent)
+        else:
+            stored = await together(self._stored(write) for write in sent)
+        if all(stored):
+            counted = await self._counted(writes)
+            missed = sum([write.is_missed and not table.is_live(write.name[0]) for write in writes])  # For a load.
+            return Admin({**counted.document, "missed": missed}) if missed and isinstance(counted, Admin) else counted
+        problem = f"{stored.count(False)} of {len(stored)} records did not reach enough replicas"
+        return Failure("unavailable", f"{problem}; see `quorate status`, and restore again")
+
+    async def _mergeable(self, writes: list[_Restored], source: Source, now_ms: int) -> list[_Restored] | None:
+        """Those of `writes` that may be merged. None if too few replicas answer, or the ring has changed."""
+        version = self._view.version
+        found: list[_Restored] = []
+        for first in range(0, len(writes), READS_AT_ONCE):
+            await self._load.transfers.step()
+            chunk = writes[first : first + READS_AT_ONCE]
+            replies = await together(self._asked_for_copies(one, version, one.placement.other_homes) for one in chunk)
+            for write, replied in zip(chunk, replies, strict=True):
+                copies = self._copies(write, replied)
+                if copies is None or self._view.version != version:
+                    return None
+                if not may_merge(write.record, source, copies, write.bucket.serialised):
+                    continue
+                found.append(write)
+                if not await self._spare_live_cells(write, copies, version, now_ms):
+                    return None
+        return found
+
+    async def _spare_live_cells(self, write: _Restored, copies: list[Record], version: int, now_ms: int) -> bool:
+        """Keep the expired cells of `write` if they live on any replica. False: not all replicas answer."""
+        record = write.reviving
+        if record is None or not holds_expired_of(record, copies, now_ms):
+            return True
+        others = [member for member in write.placement.keepers if member != self._ports.number]
+        replies = await self._asked_for_copies(write, version, others)
+        if any(outlives(copy, record, now_ms) for copy in self._copies(write, replies) or copies):
+            write.reviving = None
+            return True
+        return all(member in replies and replies[member].status in _ANSWERS for member in others)
+
+    def _asked_for_copies(self, write: _Restored, version: int, members: Sequence[int]) -> Wait[Any]:
+        """Not a get, which would decide a register's expiry although the backup may have a later lifetime."""
+        timeout_ms = _timeout_ms(len(write.body))
+        others = [member for member in members if self._peers.usable(member)]
+        return answers(self._peers, others, lambda id: Read(id, timeout_ms, version, write.key, True), timeout_ms)
+
+    def _copies(self, write: _Restored, replies: dict[int, Any]) -> list[Record] | None:
+        """What the replicas hold. None if those that have not answered could have acknowledged a write."""
+        bodies: dict[int, bytes] = {member: one.body for member, one in replies.items() if one.status in _ANSWERS}
+        try:
+            if write.placement.stores:
+                stored = self._storage.records.read(write.key, remember=False)
+                bodies[self._ports.number] = b"" if stored is None else stored[2]
+        except DamagedRecord:
+            bodies[self._ports.number] = b""
+        except StorageError:
+            return None
+        if write.is_on_enough([member for member in write.placement.homes if member not in bodies]):
+            return None
+        return [copy for copy in map(_readable, dict.fromkeys(bodies.values())) if copy is not None]
+
+    def _sends_blocks(self) -> bool:
+        return not self._view.region_of
+
+    async def _stored_in_blocks(self, writes: list[_Restored]) -> list[bool]:
+        """Send the records to all their replicas. For each, in any order: do enough replicas have it?"""
+        groups: dict[tuple[BucketView, Placement], list[_Restored]] = {}
+        for write in writes:
+            groups.setdefault((write.bucket, write.placement), []).append(write)
+        blocks: dict[int, list[tuple[bytes, bytes]]] = {}
+        for (_, placement), group in groups.items():
+            pairs = [(write.key, write.body) for write in group]
+            for member in placement.homes:
+                blocks.setdefault(member, []).extend(pairs)
+        found = await self._blocks.write(blocks, _timeout_ms(sum([len(write.body) for write in writes])))
+        not_new = {key for keys in found.values() for key in keys}
+        stored: list[bool] = []
+        for (_, placement), group in groups.items():
+            stored += [group[0].is_on_enough(list(found))] * len(group)
+            is_missed = not all(member in found for member in placement.homes)
+            for write in group:
+                write.is_missed, write.is_new = is_missed, not is_missed and write.key not in not_new
+        return stored
+
+    def _take_pages(self, records: Sequence[RestoredRecord], writes: list[_Restored]) -> None:
+        """The pages of a large collection come before its record, and stay here until the replicas have fetched them.
+
+        Raises `StorageError`, `msgspec.DecodeError`.
+        """
+        pages = self._storage.pages
+        for bucket, key, encoded in records:
+            if is_page(encoded):
+                partition = self._view.ring.partition_of_slot(slot_of_name(canonical_name(bucket, key)))
+                pages.take_restored(storage_key(partition, bucket, key), encoded)
+        for write in writes:
+            if write.is_paged:
+                pages.require(write.key, write.record)
+
+    async def _counted(self, writes: list[_Restored]) -> Admin | Failure:
+        """How many keys have each outcome of `node.restore.restored_keys`."""
+        now_ms = self._ports.clock.wall_ms
+        began_ms = now_ms()
+        live = [write for write in writes if lives(write.record, began_ms)]
+        unread = [write for write in live if not write.is_new]
+        outcomes: Counter[str] = Counter(tombstones=len(writes) - len(live), restored=len(live) - len(unread))
+        failures = 0
+        while unread:
+            await self._load.transfers.step()
+            chunk, unread = unread[:READS_AT_ONCE], unread[READS_AT_ONCE:]
+            failure: Failure | None = None
+            for write, found in zip(chunk, await together(map(self._read, chunk)), strict=True):
+                if isinstance(found, Failure):
+                    failure = found
+                    unread.append(write)
+                else:
+                    outcomes[outcome_of(write.record, found, now_ms())] += 1
+            failures = 0 if failure is None else failures + 1
+            if failure is not None and failures >= READ_ATTEMPTS_MAX:
+                return Failure("unavailable", f"restored keys cannot be read: {failure.message}; restore again")
+            await pause(self._ports, failures * _BUSY.retry_after_ms)
+        return Admin({"restored": 0, **+outcomes})
+
+    def _read(self, write: _Restored) -> Wait[GetResult | Failure]:
+        properties = write.bucket.properties
+        request = GetRequest(*write.name, r=max(properties.r, properties.n - properties.w + 1))
+        return Wait(lambda resume: self._coordinator.get(request, resume))
+
+    def _stored(self, write: _Restored) -> Wait[bool]:
+        """Send the record to all replicas; do enough of them have it?"""
+        timeout_ms = _timeout_ms(len(write.body) + paged_bytes(write.record))
+        version, flags = self._view.version, write.bucket.flags
+
+        def start(resume: Callable[[bool], None]) -> None:
+            def on_both(values: list[Any]) -> None:
+                here, found = values
+                self._far_copies.send(write.key, write.body, flags, write.placement)
+                have = [member for member, answer in found.items() if answer.status == Status.OK]
+                resume(write.is_on_enough([*have, self._ports.number] if here else have))
+
+            others = [member for member in write.placement.other_homes if self._peers.usable(member)]
+            elsewhere: Wait[Any] = answers(
+                self._peers,
+                others,
+                lambda number: Write(number, timeout_ms, version, write.key, write.body, flags),
+                timeout_ms,
+            )
+            together([self._stored_here(write), elsewhere]).start(on_both)
+
+        return Wait(start)
+
+    def _stored_here(self, write: _Restored) -> Wait[Any]:
+        def start(resume: Callable[[bool], None]) -> None:
+            if not write.placement.stores:
+                resume(False)
+                return
+            bucket = write.bucket
+            try:
+                self._storage.merge(write.key, write.body, bucket, lambda argument, durable: resume(durable), None)
+            except StorageError:
+                resume(False)
+
+        return Wait(start)
+
+    def _serves(self) -> bool:
+        return not self._fence.reason and self._view.serves
+
+    def _refusal(self) -> Failure:
+        return Failure("unavailable", f"this node does not accept writes now: {self._fence.reason or 'it is starting'}")
+
+
+def _readable(body: bytes) -> Record | None:
+    try:
+        return decode_register(body) if body else None
+    except msgspec.DecodeError:
+        return None  # The next write replaces it.
+
+
+def _timeout_ms(size_bytes: int) -> int:
+    return min(WRITE_TIMEOUT_MS + size_bytes // BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS)
+
+
+class _Restored:
+    """One record, and where it belongs in this cluster."""
+
+    __slots__ = ("body", "bucket", "is_missed", "is_new", "is_paged", "key", "name", "placement", "record", "reviving")
+
+    def __init__(self, view: ClusterView, restored: RestoredRecord, now_ms: int) -> None:
+        """Raises `msgspec.DecodeError` if it is no record."""
+        name, key, body = restored
+        record = decode_record(body)
+        trace = trace_in(body)
+        if body[0] != _PLAIN_RECORD and (decode_register(body).ballot != NO_BALLOT or trace):
+            body = encode_record(record)  # Ballots count in the cluster that gave them.
+        self.bucket: BucketView = view.bucket(name)
+        self.reviving: Record | None = None
+        """The settled record, if expired cells would return without the siblings that lose."""
+        bucket = self.bucket
+        if len(record.siblings) > 1 and (bucket.last_write_wins or bucket.serialised or bucket.converting):
+            kept = settled(record, "siblings", now_ms)
+            self.reviving = kept if revives_cells(kept, now_ms) else None
+            body = encode_record(self._resolved(kept))
+        elif trace and self.bucket.serialised:
+            body = encode_register(record, NO_BALLOT, trace=trace)
+        partition = view.ring.partition_of_slot(slot_of_name(canonical_name(name, key)))
+        self.placement: Placement = self.bucket.placements[partition]
+        self.key = storage_key(partition, name, key)
+        self.name = (name, key)
+        self.body = body
+        self.record = record if body is restored[2] else decode_record(body)
+        self.is_paged = is_paged(record)
+        self.is_missed = False
+        """A replica has not stored its block."""
+        self.is_new = False
+        """No replica held the key before, so nothing can hide the record."""
+
+    def _resolved(self, record: Record) -> Record:
+        return resolve_last_write_wins(record) if self.bucket.last_write_wins else record
+
+    def become(self, record: Record) -> None:
+        """Restore this settled record instead."""
+        self.record = self._resolved(record)
+        self.body = encode_record(self.record)
+        self.is_paged = is_paged(self.record)
+
+    def is_on_enough(self, members: Sequence[int]) -> bool:
+        """True if W replicas of each side have it, or all of them in a region with fewer nodes."""
+        sides = self.placement.sides or (self.placement.homes,)
+        needed = self.bucket.needed(self.bucket.w, self.placement)
+        return all(
+            sum(number in members for number in side) >= min(w, len(side))
+            for side, w in zip(sides, needed, strict=True)
+        )

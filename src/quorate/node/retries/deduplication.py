@@ -1,0 +1,151 @@
+"""Keeps a replaced put from returning through a late attempt, after its key's list has dropped its name.
+
+A retry or a second round can wait on one side of a partition, while the other side reads the first attempt and replaces
+it. That write names the put in `Sibling.ended`, but the list is short, and later writes push the name out.
+
+So each node that stores such a write also stores its *endings*, outside the record
+(`node.retries.deduplication_store`). If a later attempt stands beside a full list, the nodes are asked for an ending of
+its operation (`node.retries.late_attempts`). The name then goes back into the list, and hides the attempt as before.
+
+Rejected: a list without a bound, which each write would store and send; refusing the retry, because every partition
+would then fail the puts in flight.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.limits import ENDED_MAX, READ_OPERATIONS_MIN
+from quorate.dynamo.versions.dotted_version_vectors import (
+    has_ended,
+    is_derived,
+    is_later_attempt,
+    name_of_operation,
+    name_of_put,
+    representatives,
+    resolve_last_write_wins,
+)
+from quorate.dynamo.versions.last_write_wins import BEATEN
+from quorate.dynamo.versions.record_types import BLIND, TOMBSTONE, Ending, Record, RecordHead, Sibling, VersionVector
+from quorate.dynamo.versions.version_vectors import covers, writes_after
+from quorate.node.retries.retention import is_time, may_have_dropped
+
+LookUp = Callable[[int], list[Ending]]
+"""The known endings of one key's operation."""
+
+_NOTHING: Final = Record({}, [])
+_decode_head: Final = msgspec.msgpack.Decoder(RecordHead).decode
+
+
+def has_list(siblings: list[Sibling]) -> bool:
+    for sibling in siblings:  # noqa: SIM110 - as in `version_vectors`
+        if sibling.ended:
+            return True
+    return False
+
+
+def siblings_in(body: bytes) -> list[Sibling]:
+    """Of an encoded record, without decoding its cells. None of them if it is unreadable."""
+    try:
+        return _decode_head(body).siblings
+    except msgspec.DecodeError:
+        return []
+
+
+def new_endings(old: Record | None, new: Record) -> list[Ending]:
+    """What `new` lists as ended, and `old` did not.
+
+    A name has only 40 bits, which is few for all writes of a busy key. So it gives way to the id, if `old` has that.
+    """
+    before = old or _NOTHING
+    changed = [one for one in new.siblings if one.ended and one not in before.siblings]
+    if not changed:
+        return []
+    known = {0, BEATEN}
+    for sibling in before.siblings:
+        known.update([entry for entry in sibling.ended if entry != sibling.operation])
+    ids = {name_of_operation(one.operation): one.operation for one in before.siblings if one.operation}
+    endings: list[Ending] = []
+    for sibling in changed:
+        entries = [ids.get(entry, entry) for entry in sibling.ended if entry not in known and not is_time(entry)]
+        if len(before.siblings) > READ_OPERATIONS_MIN:
+            entries += _without_room(before, new, sibling)
+        endings += [(one, sibling.actor, sibling.counter, sibling.time) for one in entries if one != sibling.operation]
+    return endings
+
+
+def _without_room(old: Record, new: Record, write: Sibling) -> list[int]:
+    """The puts that `write` has read and replaced, if they may be more than its list can name."""
+    is_blind = write.kind != TOMBSTONE and write.kind & BLIND and not write.origin
+    is_next = writes_after(new.clock, old.clock) == 1 and not covers(old.clock, write.actor, write.counter)
+    if is_blind or not is_next or not may_have_dropped(write.ended):
+        return []
+    standing = {name_of_put(one) for one in new.siblings}
+    replaced = [name for name in map(name_of_put, old.siblings) if name not in standing]
+    return replaced if len(replaced) > READ_OPERATIONS_MIN else []
+
+
+def attempts_in_doubt(record: Record) -> list[Sibling]:
+    """The retries and second rounds whose names another sibling may have dropped."""
+    siblings = record.siblings
+    if len(siblings) < 2:
+        return []
+    full = {one.operation for one in siblings if may_have_dropped(one.ended)}
+    later = [one for one in siblings if is_later_attempt(one) and len(full) > (one.operation in full)]
+    unlisted = [one for one in later if not has_ended(record, one.operation)]
+    if len(unlisted) == len(later):
+        return later
+    shown = {one.operation for one in representatives(siblings)}  # The list of a beaten sibling hides nothing.
+    return [one for one in later if one in unlisted or one.operation in shown]
+
+
+def may_have_dropped_since(earlier: tuple[int, ...], ended: tuple[int, ...]) -> bool:
+    """True if the list `ended` has gained enough entries since `earlier` to push out a name of that time.
+
+    Merged lists are only roughly in order, so half of the room for names counts as enough.
+    """
+    if not may_have_dropped(ended):
+        return False
+    room = max(READ_OPERATIONS_MIN, ENDED_MAX - len([one for one in ended if not is_derived(one)]))
+    return len(set(ended).difference(earlier)) >= room // 2
+
+
+def covered(endings: list[Ending], clock: VersionVector) -> list[Ending]:
+    """An ending counts only where its write is known. Elsewhere, nothing would take the place of the hidden value."""
+    return [one for one in endings if covers(clock, one[1], one[2])]
+
+
+def with_names_restored(record: Record, look_up: LookUp, last_write_wins: bool) -> Record:
+    """`record`, whose full lists name the attempts that have an ending. The same object if there are none.
+
+    The record does not show which sibling descends from the write of an ending, so each that may do so gets the name.
+    Of two copies of a sibling, a merge keeps the one with the longer list.
+    """
+    ended_at: dict[int, int] = {}
+    for attempt in attempts_in_doubt(record):
+        if endings := covered(look_up(attempt.operation), record.clock):
+            ended_at[attempt.operation] = min([one[3] for one in endings])
+    if not ended_at:
+        return record
+    siblings = [_naming(one, ended_at) for one in record.siblings]
+    if siblings == record.siblings:
+        return record
+    restored = Record(record.clock, siblings, record.cells)
+    if not last_write_wins:
+        return restored
+    return with_names_restored(resolve_last_write_wins(restored, True), look_up, True)  # For the new winner.
+
+
+def _naming(sibling: Sibling, ended_at: dict[int, int]) -> Sibling:
+    ended = sibling.ended
+    if sibling.operation in ended_at or not may_have_dropped(ended):
+        return sibling
+    names = [name_of_operation(one) for one, at in ended_at.items() if at <= sibling.time]
+    names = [name for name in names if name not in ended]
+    if names and is_time(ended[-1]):
+        names.append(ended[-1])  # A long list ends with its time.
+    return replace(sibling, ended=(*ended, *names))

@@ -1,0 +1,105 @@
+"""This node's endings (`node.retries.deduplication`), and the keys whose records have attempts in doubt.
+
+Both are rows of the META space, and are written in the batch of their record. An ending is therefore as durable as the
+write that made it.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from xxhash import xxh3_64_intdigest
+
+from quorate.base.keyspace import prefix_end
+from quorate.base.ports import Engine, Space
+from quorate.dynamo.versions.dotted_version_vectors import name_of_operation
+from quorate.dynamo.versions.record_types import Ending, Record
+from quorate.node.retries.deduplication import attempts_in_doubt, new_endings, with_names_restored
+from quorate.storage.commit_queue import CommitQueue, no_waiter
+from quorate.storage.documents import opened, sealed
+
+ENDINGS: Final = b"\xffe"
+"""The hash of a storage key and an operation follow. A backup keeps the rows that begin with this first byte."""
+IN_DOUBT: Final = b"attempts_in_doubt "
+"""A storage key follows."""
+
+_NAME: Final = struct.Struct(">QQ")
+_WRITE: Final = struct.Struct(">QQQ")
+
+
+def _row(key: bytes, operation: int) -> bytes:
+    return ENDINGS + _NAME.pack(xxh3_64_intdigest(key), operation)
+
+
+def endings_in(read: Callable[[bytes], bytes | None], key: bytes, operation: int) -> list[Ending]:
+    """The intact endings of an operation. `read` gives a row of the META space."""
+    found: list[Ending] = []
+    for entry in (operation, name_of_operation(operation)):
+        if document := opened(read(_row(key, entry)) or b""):
+            actor, counter, time = _WRITE.unpack(document)
+            found.append((operation, actor, counter, time))
+    return found
+
+
+class EndingStore:
+    """Of one node. Reads raise `StorageError`."""
+
+    def __init__(self, engine: Engine, commits: CommitQueue) -> None:
+        self._engine = engine
+        self._commits = commits
+        self.on_doubt: Callable[[], None] = lambda: None
+        """Called when a key is added to `keys_in_doubt`."""
+
+    def note(self, key: bytes, old: Record | None, new: Record, is_hint: bool = False) -> None:
+        """This node is about to store `new` in place of `old`."""
+        if old is not None and old.siblings == new.siblings:
+            return
+        self._queue(key, new_endings(old, new))
+        if not is_hint and attempts_in_doubt(new):
+            self._commits.put_meta(IN_DOUBT + key, b"1")
+            self.on_doubt()
+
+    def add(self, key: bytes, endings: list[Ending]) -> None:
+        """Store the endings that another node has sent."""
+        self._queue(key, endings)
+        self._commits.wait(False, no_waiter, None)
+
+    def _queue(self, key: bytes, endings: list[Ending]) -> None:
+        for operation, actor, counter, time in endings:
+            self._commits.put_meta(_row(key, operation), sealed(_WRITE.pack(actor, counter, time)))
+
+    def of(self, key: bytes, operation: int) -> list[Ending]:
+        return endings_in(self._commits.get_meta, key, operation)
+
+    def applied(self, key: bytes, record: Record, last_write_wins: bool) -> Record:
+        """`record`, with the attempts hidden of which this node has an ending."""
+        if len(record.siblings) < 2:
+            return record
+        return with_names_restored(record, partial(self.of, key), last_write_wins)
+
+    def keys_in_doubt(self, start: bytes, limit: int) -> list[bytes]:
+        self._commits.flush()
+        rows = self._engine.scan(Space.META, IN_DOUBT + start, prefix_end(IN_DOUBT))
+        return [row[len(IN_DOUBT) :] for row, _ in islice(rows, limit)]
+
+    def end_doubt(self, key: bytes) -> None:
+        self._commits.put_meta(IN_DOUBT + key, None)
+        self._commits.wait(False, no_waiter, None)
+
+    def is_empty(self) -> bool:
+        return next(iter(self._engine.scan(Space.META, ENDINGS, prefix_end(ENDINGS))), None) is None
+
+    def remove_older(self, time: int, start: bytes, limit: int) -> bytes:
+        """Of `limit` rows from `start`, remove those from before this HLC time. Returns the next start, or empty."""
+        self._commits.flush()
+        rows = list(islice(self._engine.scan(Space.META, start, prefix_end(ENDINGS)), limit))
+        for row, stored in rows:
+            document = opened(stored)
+            if not document or _WRITE.unpack(document)[2] < time:
+                self._commits.put_meta(row, None)
+        self._commits.flush()
+        return rows[-1][0] + b"\0" if len(rows) == limit else b""

@@ -1,0 +1,76 @@
+"""Stops a retry or second round from replacing the writes that have replaced its first attempt, and dropped its name.
+
+A replica has proofs about its own record (`repeats`). There are none about a fallback's hint, or about what other nodes
+report before a second round. So the coordinator asks for an ending (`node.retries.deduplication`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from quorate.base.errors import StorageError
+from quorate.dynamo.ring.view import Placement
+from quorate.dynamo.versions.dotted_version_vectors import context_of, name_of_put
+from quorate.dynamo.versions.new_versions import FirstRound
+from quorate.dynamo.versions.record import decode_record
+from quorate.dynamo.versions.version_vectors import join
+from quorate.net.waits import run
+from quorate.node.retries.deduplication import covered, may_have_dropped_since
+from quorate.node.retries.late_attempts import Question
+from quorate.node.retries.operations import FORGOTTEN, shows
+from quorate.node.retries.repeats import is_repeat
+from quorate.node.retries.retention import may_have_dropped
+from quorate.node.store import Failure, PutReply, PutRequest
+
+if TYPE_CHECKING:
+    from quorate.dynamo.quorum.coordinator import Coordinator
+
+_INTERRUPTED: Final = "an earlier attempt may have been done, and the search for it was interrupted; retry later"
+
+
+def question_before(
+    coordinator: Coordinator, placement: Placement, key: bytes, request: PutRequest, first: FirstRound | None
+) -> Question | None:
+    """What to ask before `request`, or before the second round after `first`. None: nothing."""
+    if first is None and (placement.coordinates or not is_repeat(request)):
+        return None
+    storage = coordinator.storage
+    try:
+        held = (
+            storage.records.previous(key)[0] if placement.coordinates else storage.hints.held(placement.homes, key)[0]
+        )
+    except StorageError:
+        return None  # The put reports it.
+    here = context_of(held)
+    if first is None:
+        is_open = may_have_dropped(here.ended) and not shows(held, request.operation)
+        return Question(key, here.clock, [request.operation]) if is_open else None
+    body, told, _ = first
+    own = decode_record(body).siblings[0]
+    if any(may_have_dropped_since(own.ended, one.ended) for one in (told, here)):
+        return Question(key, join(told.clock, here.clock), [name_of_put(own)])
+    return None
+
+
+def unless_ended(
+    coordinator: Coordinator, question: Question, timeout_ms: int, reply: PutReply, go_on: Callable[[int], None]
+) -> None:
+    """Call `go_on` with the time that is left, or else `reply` with an unknown outcome."""
+    clock, version = coordinator.ports.clock, coordinator.view.version
+    ends_ms = clock.monotonic_ms() + timeout_ms
+
+    def on_answers(is_complete: bool) -> None:
+        left_ms = int(ends_ms - clock.monotonic_ms())
+        refusal = _INTERRUPTED if left_ms <= 0 or coordinator.view.version != version else ""
+        try:
+            if covered(coordinator.storage.endings.of(question.key, question.operations[0]), question.clock):
+                refusal = FORGOTTEN
+        except StorageError:
+            refusal = _INTERRUPTED
+        if refusal:
+            reply(coordinator.load.put_failed(Failure("unknown", refusal)))
+        else:
+            go_on(left_ms)
+
+    run(coordinator.late_attempts.ask(question, timeout_ms), on_answers)

@@ -1,0 +1,245 @@
+"""Asks the members whether a retry or a second round was replaced before it arrived (`node.retries.deduplication`).
+
+Any member may have stored that write, as a replica or as a fallback. A request asks those that it can reach, before it
+uses the attempt. The background keeps asking about a stored record until all members have answered.
+
+Endings stay for `EXPIRED_KEPT_MS`, and then until all members have twice reported that they hold nothing back.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from quorate.base.errors import StorageError
+from quorate.base.limits import ENDINGS_ANSWERS_MAX, ENDINGS_ASKED_MAX, ENDINGS_CHUNK_ROWS, ENDINGS_WAIT_MS
+from quorate.base.node_ports import Ports
+from quorate.base.read_only import Fence
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record import Dot, Record, VersionVector, encode_record
+from quorate.dynamo.versions.storage import Storage
+from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS
+from quorate.net.waits import admission, answers, pause, run, survive
+from quorate.node.messages import BacklogAsk, EndingsAsk, EndingsReply, Status
+from quorate.node.retries.deduplication import attempts_in_doubt, covered
+from quorate.node.retries.deduplication_store import ENDINGS
+from quorate.storage.commit_queue import no_waiter
+
+log = logging.getLogger(__name__)
+
+_PASS_INTERVAL_MS: Final = 500
+_BACKGROUND_MS: Final = 5_000
+_IDLE_PASSES: Final = 60
+"""Are skipped while the same members are missing."""
+_COLLECT_INTERVAL_MS: Final = EXPIRED_KEPT_MS // 2
+
+
+class Question(NamedTuple):
+    """Has a write that `clock` covers ended one of these operations?"""
+
+    key: bytes
+    clock: VersionVector
+    operations: list[int]
+    dots: tuple[Dot, ...] = ()
+    """Of the record's siblings. The answers hold until these change. Empty: they are not remembered."""
+
+
+def question_about(key: bytes, record: Record) -> Question:
+    operations = [one.operation for one in attempts_in_doubt(record)[:ENDINGS_ASKED_MAX]]
+    return Question(key, record.clock, operations, tuple([one.dot for one in record.siblings]))
+
+
+class LateAttempts:
+    """Of one node."""
+
+    def __init__(
+        self, ports: Ports, fence: Fence, view: ClusterView, peers: Peers, load: Load, storage: Storage
+    ) -> None:
+        self._ports = ports
+        self._fence = fence
+        self._view = view
+        self._peers = peers
+        self._load = load
+        self._storage = storage
+        self._answered: dict[bytes, tuple[Question, set[int]]] = {}
+        """Storage key → the last question about it, and the members that have answered."""
+        self._has_new_doubts = self._is_settling = self._stopped = False
+        self._lacks_answers = False
+        """The last pass has left keys about which not all members have answered."""
+        storage.endings.on_doubt = self._on_doubt
+        peers.dispatch.register(
+            {EndingsAsk: self._on_ask, BacklogAsk: self._on_backlog_ask, EndingsReply: peers.dispatch.on_reply}
+        )
+
+    def start(self) -> None:
+        """Raises `StorageError`."""
+        run(self._collect_for_ever(), lambda _: None)
+        if self._storage.endings.keys_in_doubt(b"", 1):
+            self._on_doubt()
+
+    def stop(self) -> None:
+        """Touch the store no more."""
+        self._stopped = True
+
+    # Asking.
+
+    def must_ask(self, key: bytes, record: Record) -> bool:
+        """True if a request has to `ask` before it uses `record`.
+
+        Busy keys have second rounds all the time. Only a loss of contact can hold one back.
+        """
+        attempts = attempts_in_doubt(record)
+        if not attempts or not (any(one.operation in one.ended for one in attempts) or self._was_apart()):
+            return False
+        return any(map(self._peers.usable, self._unasked(question_about(key, record))))
+
+    async def ask(self, question: Question, left_ms: float) -> bool:
+        """Store the endings that the members send within half of `left_ms`. True if all have answered by now."""
+        key, peers = question.key, self._peers
+        members = [one for one in self._unasked(question) if peers.usable(one)]
+        work_ms = min(ENDINGS_WAIT_MS, max(1, left_ms / 2) - peers.patience_ms(members))
+        replies = await answers(peers, members, lambda number: EndingsAsk(number, key, question.operations), work_ms)
+        if self._stopped:
+            return False
+        answered = self._members_that_answered(question)
+        for member, reply in replies.items():
+            if endings := covered(reply.endings, question.clock):
+                self._storage.endings.add(key, endings)
+            if reply.status == Status.OK:
+                answered.add(member)
+        if len(self._answered) >= ENDINGS_ANSWERS_MAX:
+            self._answered.clear()
+        if question.dots:
+            self._answered[key] = (question, answered)
+        return answered.issuperset(self._view.other_numbers)
+
+    async def settled(self, key: bytes, record: Record) -> tuple[Record, bool]:
+        """`record` with its ended attempts hidden, and whether no doubt is left. Raises `StorageError`."""
+        question = question_about(key, record)
+        if not question.operations:
+            return record, True
+        is_complete = await self.ask(question, _BACKGROUND_MS)
+        if self._stopped:
+            return record, False
+        record = self._storage.endings.applied(key, record, self._view.bucket_of(key).last_write_wins)
+        left = question_about(key, record).operations
+        return record, not left or (is_complete and set(left) <= set(question.operations))
+
+    def _members_that_answered(self, question: Question) -> set[int]:
+        last = self._answered.get(question.key)
+        if last is None or self._fence.broken:  # A broken disk has not kept their endings.
+            return set()
+        return last[1] if (last[0].dots, last[0].operations) == (question.dots, question.operations) else set()
+
+    def _unasked(self, question: Question) -> Sequence[int]:
+        answered = self._members_that_answered(question)
+        return [member for member in self._view.other_numbers if member not in answered]
+
+    def _missing(self) -> list[int]:
+        return [member for member in self._view.other_numbers if not self._peers.usable(member)]
+
+    def _was_apart(self) -> bool:
+        return bool(self._missing()) or self._peers.apart_since_ms((), EXPIRED_KEPT_MS) > 0
+
+    def _on_ask(self, member: int, message: EndingsAsk, age_ms: float) -> None:
+        try:
+            found = [one for asked in message.operations for one in self._storage.endings.of(message.key, asked)]
+        except StorageError:
+            self._peers.send(member, EndingsReply(message.id, Status.FENCED))
+        else:
+            self._peers.send(member, EndingsReply(message.id, Status.OK, found))
+
+    # Stored records.
+
+    def _on_doubt(self) -> None:
+        self._has_new_doubts = True
+        if not self._is_settling:
+            self._is_settling = True
+            run(self._settle_all(), lambda _: None)
+
+    async def _settle_all(self) -> None:
+        missing, idle = self._missing(), 0
+        while (self._has_new_doubts or self._lacks_answers) and self._may_write():
+            await pause(self._ports, _PASS_INTERVAL_MS)  # The next write of a busy key ends most doubts.
+            idle += 1
+            if self._has_new_doubts or not missing or missing != self._missing() or idle > _IDLE_PASSES:
+                self._has_new_doubts, missing, idle = False, self._missing(), 0
+                await survive(self._ports, self._settle_pass())
+        self._is_settling = False
+
+    async def _settle_pass(self) -> None:
+        start, lacks_answers = b"", False
+        try:
+            while self._may_write() and (keys := self._storage.endings.keys_in_doubt(start, ENDINGS_CHUNK_ROWS)):
+                start = keys[-1] + b"\0"
+                for key in keys:
+                    lacks_answers |= not (self._may_write() and await self._settle(key))
+                    await admission(self._ports, self._load.background, 1)
+                    await pause(self._ports, 0)
+        except StorageError as error:
+            log.error("cannot look for retries that were replaced: %s", error)
+        self._lacks_answers = lacks_answers
+
+    async def _settle(self, key: bytes) -> bool:
+        """Ask about the stored record of `key`. False if answers are missing. Raises `StorageError`."""
+        storage, view, version = self._storage, self._view, self._view.version
+        record = storage.records.previous(key)[0]
+        if record is None or view.bucket_of(key).serialised:
+            storage.endings.end_doubt(key)
+            return True
+        _, is_complete = await self.settled(key, record)
+        if not self._may_write() or view.version != version:
+            return False
+        bucket, latest = view.bucket_of(key), storage.records.previous(key)[0]
+        if latest is None or latest.siblings != record.siblings:
+            self._has_new_doubts = True
+        elif (shown := storage.endings.applied(key, latest, bucket.last_write_wins)) is not latest:
+            storage.merge(key, encode_record(shown), bucket, no_waiter, None)
+            self._has_new_doubts = True
+        elif is_complete:
+            storage.endings.end_doubt(key)
+        return is_complete
+
+    def _may_write(self) -> bool:
+        return not self._stopped and not self._fence.broken
+
+    # Old endings.
+
+    async def _collect_for_ever(self) -> None:
+        was_clear = False
+        while self._may_write():
+            await pause(self._ports, _COLLECT_INTERVAL_MS)
+            try:
+                is_clear = self._may_write() and not self._storage.endings.is_empty() and await self._all_are_clear()
+                if is_clear and was_clear:
+                    await self._collect()
+                was_clear = is_clear
+            except StorageError as error:
+                log.error("cannot remove the ids of old writes: %s", error)
+
+    async def _all_are_clear(self) -> bool:
+        members = self._view.other_numbers
+        if self._has_backlog():
+            return False
+        replies = await answers(self._peers, members, BacklogAsk, _BACKGROUND_MS)
+        return len(replies) == len(members) and all(reply.status == Status.OK for reply in replies.values())
+
+    def _has_backlog(self) -> bool:
+        """True if this node may hold an attempt that has not met the writes which have replaced it."""
+        old_ms = self._ports.clock.monotonic_ms() - _COLLECT_INTERVAL_MS
+        has_old_hints = any(count.since_ms < old_ms for count in self._storage.hints.by_home.values())
+        return has_old_hints or self._lacks_answers or bool(self._fence.reason) or self._was_apart()
+
+    def _on_backlog_ask(self, member: int, message: BacklogAsk, age_ms: float) -> None:
+        self._peers.send(member, EndingsReply(message.id, Status.NOT_READY if self._has_backlog() else Status.OK))
+
+    async def _collect(self) -> None:
+        start, before = ENDINGS, (self._ports.clock.wall_ms() - EXPIRED_KEPT_MS) << LOGICAL_BITS
+        while start and self._may_write():
+            start = self._storage.endings.remove_older(before, start, ENDINGS_CHUNK_ROWS)
+            await admission(self._ports, self._load.background, 1)
+            await pause(self._ports, 1)

@@ -1,0 +1,61 @@
+"""Operation ids: how a node recognises a write that a client repeats."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from quorate.base.errors import CallerError
+from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
+from quorate.dynamo.versions.dotted_version_vectors import has_ended, has_operation
+from quorate.dynamo.versions.last_write_wins import is_beaten, unbeaten
+from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
+from quorate.node.store import AGE_MAX_MS, AGE_UNKNOWN, PutRequest
+
+FOREIGN_CONTEXT: Final = (
+    "this context belongs to another key: pass the context that a get or put of this key gave, or none to replace what "
+    "is there"
+)
+ANOTHER_WRITE: Final = (
+    "this operation id belongs to another write of this key: give an operation id of its own for each write, and the "
+    "same one only to repeat it"
+)
+ENDED: Final = (
+    "a write with this operation id was done, and has been replaced or deleted since: give each write an operation id "
+    "of its own"
+)
+FORGOTTEN: Final = "an earlier attempt may have been done, and the key has changed too much since to tell; read the key"
+
+AGE_ASSUMED: Final = AGE_MAX_MS + AGE_MAX_MS // 2
+"""In `PutRequest.age_ms`, above all real ages: the repeat comes from the client of the second release. That client
+states no age, and its importer marks every row. If they could have any age, they could never replace a key that was
+written twice before the node started. So they count as retries within one call."""
+
+
+def age_of(request: PutRequest) -> float:
+    """How old the first attempt at the repeat `request` may be, in milliseconds."""
+    if request.age_ms >= AGE_ASSUMED:
+        return REQUEST_TIMEOUT_MAX_MS
+    return inf if request.age_ms == AGE_UNKNOWN else request.age_ms
+
+
+def shows(record: Record | None, operation: int) -> bool:
+    """True if `record` holds the write with this id, or names it as replaced."""
+    return record is not None and (has_operation(record, operation) is not None or has_ended(record, operation))
+
+
+def done_before(record: Record, request: PutRequest) -> Sibling | None:
+    """What `request` has written already, if it is a retry. Raises `CallerError` if its id is that of another write."""
+    done = has_operation(record, request.operation)
+    if done is not None and (
+        (done.kind == TOMBSTONE) != request.delete
+        or done.value != request.value
+        or done.content_type != request.content_type
+    ):
+        raise CallerError(ANOTHER_WRITE)
+    return done
+
+
+def stands_alone(done: Sibling, record: Record) -> bool:
+    """True if a retry of a put that replaces everything finds nothing left to replace beside its attempt `done`."""
+    return len(record.siblings) == 1 or (len(unbeaten(record.siblings)) == 1 and not is_beaten(done))

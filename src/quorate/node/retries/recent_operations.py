@@ -1,0 +1,215 @@
+"""The operation ids of the writes that this node has stored recently, to judge repeated writes.
+
+A record forgets the id of a write soon after the write is replaced. A repeat that the record does not recognise may
+therefore have been done, and applying it again would undo later writes. It is applied only with proof that no attempt
+is in the key's history. Any of these is proof:
+
+- The record shows the id of every write in its history, or of every write after the repeat's context.
+- This node has stored every version of the key since the first attempt was sent, and none had the id.
+- The key's latest write is older than the first attempt, by more than clocks may differ.
+
+Without proof, the outcome is unknown. The ids live in memory, in two generations of bounded size. A restart or a full
+generation shortens the time that they cover, which costs only proofs.
+
+Rejected: storing the ids and their times in each record, which makes every put of the Python client larger.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from xxhash import xxh3_64_intdigest
+
+from quorate.base.limits import REGISTER_OPERATIONS_MAX
+from quorate.base.ports import Clock
+from quorate.dynamo.versions.dotted_version_vectors import context_of, has_ended, is_derived
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record import TOMBSTONE, Record, VersionVector
+from quorate.dynamo.versions.version_vectors import end_of_block, writes_after
+from quorate.node.retries.operations import AGE_ASSUMED, age_of, shows
+from quorate.node.store import FIRST_ATTEMPT, PutRequest
+
+GENERATION_ENTRIES_MAX: Final = 32_768
+"""Two generations take about 7 MB."""
+
+_hash: Final = xxh3_64_intdigest
+_DELETE: Final = 1
+_UNLISTED: Final = 2
+"""Stand for the digest of the value: of a delete, and of a write that has dropped out of a register's list."""
+
+
+class RecentOperations:
+    """The memory of one node."""
+
+    __slots__ = (
+        "_began_ms",
+        "_clock",
+        "_complete_since_ms",
+        "_gaps",
+        "_grace_ms",
+        "_ids",
+        "_older_gaps",
+        "_older_ids",
+        "_skew_ms",
+    )
+
+    def __init__(self, clock: Clock, store_is_empty: bool, skew_ms: int, grace_ms: int) -> None:
+        self._clock = clock
+        self._skew_ms = skew_ms
+        self._grace_ms = grace_ms
+        self._ids: dict[int, int] = {}
+        """Key and operation id, hashed together → the digest of the value. It is negative for a proposal of a
+        register, which may never be decided."""
+        self._older_ids: dict[int, int] = {}
+        self._gaps: dict[int, float] = {}
+        """Hash of a key → when its record last skipped a write."""
+        self._older_gaps: dict[int, float] = {}
+        self._began_ms = clock.monotonic_ms()
+        """Of the present generation."""
+        self._complete_since_ms = -inf if store_is_empty else self._began_ms
+
+    def note(self, key: bytes, operation: int, value: bytes, delete: bool) -> None:
+        """This node stores a write with this id."""
+        ids = self._ids
+        ids[_hash(key, operation)] = _DELETE if delete else _hash(value)
+        if len(ids) >= GENERATION_ENTRIES_MAX:
+            self._next_generation()
+
+    def _remember(self, key: bytes, operation: int, value_digest: int) -> None:
+        self._ids[_hash(key, operation)] = value_digest
+        if len(self._ids) >= GENERATION_ENTRIES_MAX:
+            self._next_generation()
+
+    def note_siblings(self, key: bytes, record: Record) -> None:
+        """This node stores `record`, which has skipped no write."""
+        for sibling in record.siblings:
+            if operation := sibling.operation:
+                self.note(key, operation, sibling.value, sibling.kind == TOMBSTONE)
+
+    def note_merged(self, key: bytes, known: VersionVector, theirs: Record) -> None:
+        """This node merges `theirs` into a record with the clock `known`."""
+        self.note_siblings(key, theirs)
+        if _hides_writes(theirs, known):
+            self._note_gap(key)
+
+    def note_register(self, key: bytes, listed: tuple[int, ...], record: Record, operations: tuple[int, ...]) -> None:
+        """The register `record`, which lists `operations`, follows one that `listed` others."""
+        if len(operations) == REGISTER_OPERATIONS_MAX:
+            if operations[0] in listed:
+                self.note_unlisted(key, listed[: listed.index(operations[0])])
+            else:
+                self._note_gap(key)
+        for sibling in record.siblings:
+            if sibling.operation:
+                self._remember(key, sibling.operation, -_digest(sibling.value, sibling.kind == TOMBSTONE))
+
+    def note_unlisted(self, key: bytes, operations: tuple[int, ...]) -> None:
+        """A register has stopped listing these writes."""
+        for operation in operations:
+            self._remember(key, operation, _UNLISTED)
+
+    def _note_gap(self, key: bytes) -> None:
+        self._gaps[_hash(key)] = self._clock.monotonic_ms()
+        if len(self._gaps) >= GENERATION_ENTRIES_MAX:
+            self._next_generation()
+
+    def _next_generation(self) -> None:
+        if self._older_ids or self._older_gaps:
+            self._complete_since_ms = self._began_ms
+        self._older_ids, self._older_gaps = self._ids, self._gaps
+        self._ids, self._gaps = {}, {}
+        self._began_ms = self._clock.monotonic_ms()
+
+    def _value_digest(self, key: bytes, operation: int) -> int:
+        name = _hash(key, operation)
+        return self._ids.get(name, 0) or self._older_ids.get(name, 0)
+
+    def has_proposed(self, key: bytes, request: PutRequest) -> bool:
+        """True if this node has stored a register with the same write: the same id and the same value."""
+        found = self._value_digest(key, request.operation)
+        return found < 0 and -found == _digest(request.value, request.delete)
+
+    def was_replaced(self, key: bytes, record: Record | None, request: PutRequest) -> bool:
+        """True if `request` was done, and only this memory still shows it, or that it has the same value."""
+        found = self._value_digest(key, request.operation)
+        if found <= 0 or found != _digest(request.value, request.delete):
+            return False
+        if record is not None and has_ended(record, request.operation):
+            return not request.repeated
+        return not shows(record, request.operation)
+
+    def cannot_compare(self, key: bytes, record: Record | None, listed: tuple[int, ...], request: PutRequest) -> bool:
+        """True if `request` is not marked, and has the id of a replaced write that may have had the same value.
+
+        It is a repeat that was done, or another write that must be refused. `listed`: the ids that a register lists.
+        """
+        operation = request.operation
+        if request.repeated or record is None:
+            return False
+        is_replaced = has_ended(record, operation) or (operation in listed and not shows(record, operation))
+        if not is_replaced:
+            return False
+        return abs(self._value_digest(key, operation)) in (0, _UNLISTED, _digest(request.value, request.delete))
+
+    def may_be_forgotten(self, key: bytes, record: Record | None, request: PutRequest, waited_ms: float) -> bool:
+        """True if an earlier attempt at the repeat `request` may be in the history of `record`, which does not show it.
+
+        `waited_ms`: how much of the request's time limit has passed.
+        """
+        if shows(record, request.operation):
+            return False
+        if self._value_digest(key, request.operation):
+            return True  # It was stored when the bucket had `conflicts=none`, or with another value.
+        seen = request.context.clock if request.context is not None else {}
+        hides = record is not None and _hides_writes(record, seen) and not _names_every_write(record)
+        return self._lacks_proof(key, record, request, waited_ms, hides)
+
+    def register_may_have_forgotten(
+        self, key: bytes, record: Record | None, operations: tuple[int, ...], request: PutRequest, waited_ms: float
+    ) -> bool:
+        """As `may_be_forgotten`, for a register that lists `operations`, and also for a repeat that is not marked."""
+        if request.operation in operations or shows(record, request.operation):
+            return False
+        hides = len(operations) == REGISTER_OPERATIONS_MAX
+        if hides and record is not None and request.context is not None and request.context.clock:
+            hides = writes_after(record.clock, request.context.clock) > REGISTER_OPERATIONS_MAX
+        if self._value_digest(key, request.operation) > 0:
+            return True
+        return request.repeated and self._lacks_proof(key, record, request, waited_ms, hides)
+
+    def _lacks_proof(
+        self, key: bytes, record: Record | None, request: PutRequest, waited_ms: float, hides_writes: bool
+    ) -> bool:
+        if request.age_ms == FIRST_ATTEMPT:
+            return False
+        age_ms = age_of(request) + waited_ms
+        if self._grace_ms <= request.age_ms < AGE_ASSUMED:
+            return True  # The key may have been deleted since, and its whole history collected.
+        if not hides_writes:
+            return False
+        name = _hash(key)
+        complete_since_ms = max(self._complete_since_ms, self._gaps.get(name, self._older_gaps.get(name, -inf)))
+        if complete_since_ms == -inf or complete_since_ms < self._clock.monotonic_ms() - age_ms:
+            return False
+        return (context_of(record).time >> LOGICAL_BITS) + self._skew_ms >= self._clock.wall_ms() - age_ms
+
+
+def _digest(value: bytes, delete: bool) -> int:
+    return _DELETE if delete else _hash(value)
+
+
+def _names_every_write(record: Record) -> bool:
+    """True if each write in the history of `record` is a sibling, or one lists its id as replaced."""
+    replaced = {operation for sibling in record.siblings for operation in sibling.ended if not is_derived(operation)}
+    replaced -= {sibling.operation for sibling in record.siblings}
+    return writes_after(record.clock, {}) == len(record.siblings) + len(replaced)
+
+
+def _hides_writes(record: Record, known: VersionVector) -> bool:
+    """True if `record` covers a write that `known` does not cover, and that is not among its siblings."""
+    writes = writes_after(record.clock, known)
+    for sibling in record.siblings:
+        if end_of_block(known.get(sibling.actor, 0)) < sibling.counter:
+            writes -= 1
+    return writes > 0

@@ -1,0 +1,132 @@
+"""Reads the other replicas of a key, so that its coordinator can judge a repeated write (`repeats`), or has all the
+totals that a partial context has seen (`node.crdt.sums`), or the cells that a context spares (`node.expiry.unread`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from quorate.base.errors import PeerError, StorageError
+from quorate.dynamo.gossip.gather import Answers, ask
+from quorate.dynamo.quorum.get_operation import GetOperation
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.versions.version_vectors import descends
+from quorate.net.waits import Wait, run, together
+from quorate.node.crdt.removals import overlap
+from quorate.node.messages import Read, Status
+from quorate.node.pages.layout import may_be_paged
+from quorate.node.retries.repeats import is_repeat, is_within_call, needs_version
+from quorate.node.store import Failure, GetResult, PutRequest
+from quorate.storage.commit_queue import no_waiter
+
+if TYPE_CHECKING:
+    from quorate.dynamo.quorum.coordinator import Coordinator
+
+_NOT_LOOKED_UP: Final = "an earlier attempt may have been done, and could not be looked up; retry later"
+
+_Found = tuple[list[bytes], list[int]]
+"""The records that were read, and the replicas whose answers are needed and did not come."""
+
+
+def catch_up(
+    coordinator: Coordinator,
+    bucket: BucketView,
+    placement: Placement,
+    key: bytes,
+    request: PutRequest,
+    timeout_ms: int,
+    then: Callable[[int | Failure], None],
+) -> None:
+    """Merge what other replicas hold into this node's record. Then call `then` with the time that is left."""
+    run(_catch_up(coordinator, bucket, placement, key, request, timeout_ms), then)
+
+
+async def _catch_up(
+    coordinator: Coordinator, bucket: BucketView, placement: Placement, key: bytes, request: PutRequest, timeout_ms: int
+) -> int | Failure:
+    clock, version = coordinator.ports.clock, coordinator.view.version
+    ends_ms = clock.monotonic_ms() + timeout_ms
+    optional = not is_repeat(request) or is_within_call(request)
+    # Replicas are silent in the first moment of a partition. The write then needs most of its time for fallbacks.
+    read_ms = max(1, timeout_ms // (4 if optional else 2))
+    reads = [_read_near(coordinator, bucket, placement, key, read_ms)]
+    if not optional or _lacks_version(coordinator, key, request):
+        reads += [_read_far(coordinator, bucket, replicas, key, timeout_ms) for replicas in placement.far]
+    found = await together(reads)
+    paged = [body for bodies, _ in found for body in bodies if may_be_paged(body)]
+    await together([coordinator.storage.pages.fetched(0, key, body) for body in paged])
+    if paged and clock.monotonic_ms() > ends_ms:  # These copies may have been deleted and collected by now.
+        return Failure("unknown", f"{_NOT_LOOKED_UP}: fetching the key's collection took too long")
+    try:
+        for bodies, _ in found if coordinator.view.version == version else ():
+            for body in bodies:
+                coordinator.storage.merge(key, body, bucket, no_waiter, None)
+    except (StorageError, PeerError) as error:
+        return Failure("unknown", f"{_NOT_LOOKED_UP}: this node cannot store what the others hold: {error}")
+    silent = [member for _, members in found for member in members]
+    if silent and not optional:
+        return coordinator.peers.failure("unknown", _NOT_LOOKED_UP, silent)
+    return max(1, int(ends_ms - clock.monotonic_ms()))
+
+
+def _lacks_version(coordinator: Coordinator, key: bytes, request: PutRequest) -> bool:
+    """True if the put needs expired cells or retries of the version that was read, perhaps in another region."""
+    context = request.context
+    if context is None or not needs_version(context):
+        return False
+    try:
+        record = coordinator.storage.records.previous(key)[0]
+    except StorageError:
+        return False  # The put reports it.
+    return record is None or not descends(record.clock, context.clock)
+
+
+def _read_near(
+    coordinator: Coordinator, bucket: BucketView, placement: Placement, key: bytes, timeout_ms: int
+) -> Wait[_Found]:
+    """Read the replicas of this region. `judge` deals with those that are known to be unreachable."""
+    usable = coordinator.peers.usable
+    r = min(bucket.properties.r_before_write, 1 + sum(map(usable, placement.others)))
+
+    def start(resume: Callable[[_Found], None]) -> None:
+        if r == 1:
+            resume(([], []))
+            return
+        get = GetOperation(coordinator, bucket, placement, key, r, timeout_ms)
+
+        def on_read(result: GetResult | Failure) -> None:
+            # A read of an absent key also fails if replicas answer that are still being filled.
+            too_few = isinstance(result, Failure) and len(get.answers) < r
+            resume(([get.merged] if get.merged else [], list(filter(usable, get.awaited)) if too_few else []))
+
+        get.start(on_read)
+
+    return Wait(start)
+
+
+def _read_far(
+    coordinator: Coordinator, bucket: BucketView, replicas: tuple[int, ...], key: bytes, timeout_ms: int
+) -> Wait[_Found]:
+    """Read the replicas of another region, whose writes may not have arrived here yet. It ends within `timeout_ms`."""
+    peers, version = coordinator.peers, coordinator.view.version
+    asked = list(filter(peers.usable, replicas))
+    needed = min(len(asked), overlap(len(replicas), bucket.w, bucket.w))
+
+    work_ms = (timeout_ms - peers.patience_ms(asked)) / 2
+
+    def question(number: int) -> Read:
+        return Read(number, timeout_ms, version, key, True)
+
+    def start(resume: Callable[[_Found], None]) -> None:
+        if work_ms <= 0:
+            resume(([], asked))
+            return
+
+        def on_answers(answers: Answers) -> None:
+            known = {member: one.body for member, one in answers.items() if one.status in (Status.OK, Status.ABSENT)}
+            silent = [member for member in asked if member not in known] if len(known) < needed else []
+            resume((list(dict.fromkeys(filter(None, known.values()))), silent))
+
+        ask(peers, asked, question, work_ms, on_answers)
+
+    return Wait(start)

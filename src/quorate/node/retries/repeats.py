@@ -1,0 +1,159 @@
+"""Repeated puts and deletes in always-writable buckets: applied only if no earlier attempt was.
+
+`node.retries.recent_operations` has the proofs. They are about this node's record, so the coordinator first reads what
+other replicas hold, in every region. If it cannot reach enough of them, the outcome is unknown.
+
+The exception is a retry within the call that sent the first attempt, when nodes fail under it. Puts are always
+accepted, and every write that such a retry could undo is concurrent with the call.
+
+A write of cells leaves the value or tombstone before it in place. So cells beside an earlier attempt may be newer
+writes, which must stay, or older ones that it had missed, which must go. That outcome is unknown too.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from quorate.base.keyspace import key_hash, split_storage_key
+from quorate.dynamo.ring.view import Placement
+from quorate.dynamo.versions.dotted_version_vectors import has_ended, has_lost, without_unseen_rounds
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.last_write_wins import unbeaten
+from quorate.dynamo.versions.new_versions import Coordinated
+from quorate.dynamo.versions.record import Context, Record, encode_record
+from quorate.dynamo.versions.record_types import PARTIAL
+from quorate.dynamo.versions.records import Previous
+from quorate.dynamo.versions.version_vectors import descends
+from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS
+from quorate.node.crdt.elements import has_names
+from quorate.node.crdt.removals import overlap
+from quorate.node.crdt.rules import rules_of
+from quorate.node.expiry.unread import context_after_put
+from quorate.node.messages import NO_PREVIOUS
+from quorate.node.pages.puts import unread
+from quorate.node.retries.operations import AGE_ASSUMED, FORGOTTEN, age_of, done_before, shows
+from quorate.node.retries.retention import KEY_IS_FULL, has_long_list, is_full, is_long
+from quorate.node.store import FIRST_ATTEMPT, Failure, PutRequest, PutResult
+
+if TYPE_CHECKING:
+    from quorate.dynamo.quorum.coordinator import Coordinator
+
+CUT_OFF: Final = "an earlier attempt may have been done, and the nodes that would know cannot be reached; retry later"
+_NOT_HELD: Final = "no node that answers holds the version that was read; read the key again"
+_CALL_MS_MIN: Final = 2_000
+"""A retry counts as part of the first attempt's call for this long, or for twice its own time limit."""
+
+
+def needs_read(coordinator: Coordinator, placement: Placement, key: bytes, request: PutRequest) -> bool:
+    """True if this node must read the others first (`repeat_reads`): to judge a repeat, or to find the totals of
+    counters or the retries that the context lacks, the expired values that it spares, or a register's sums."""
+    if not placement.coordinates:
+        return False
+    context = request.context
+    if context is not None and (PARTIAL in context.marks or _must_hold_version(coordinator, placement, key, context)):
+        return True
+    return is_repeat(request)
+
+
+def needs_version(context: Context) -> bool:
+    """True if a put with this context must build on the version that was read: it spares expired cells of it
+    (`node.expiry.unread`), or passes on more retries than a token holds (`node.retries.retention`)."""
+    return context.since > 0 or is_long(context.ended)
+
+
+def is_repeat(request: PutRequest) -> bool:
+    return request.repeated and request.operation != 0 and request.age_ms != FIRST_ATTEMPT
+
+
+def judge(
+    coordinator: Coordinator, placement: Placement, key: bytes, found: Previous, request: PutRequest, left_ms: int
+) -> Coordinated | Failure | None:
+    """The outcome of `request` if it was done before, or may have been. None: the record that was `found` decides."""
+    record, recent = found[0], coordinator.storage.records.recent
+    if placement.coordinates and recent.was_replaced(key, record, request):
+        if record is None:
+            return Failure("unknown", FORGOTTEN)
+        seen = {} if request.context is None else without_unseen_rounds(record, request.context).clock
+        since = 0 if request.context is None else request.context.since
+        result = PutResult(
+            context_after_put(unread(record, seen), seen, None, key_hash(key), since), len(unbeaten(record.siblings))
+        )
+        return result, encode_record(record), found[1], NO_PREVIOUS, False
+    if record is not None and _stands_beside_cells(record, request):
+        return Failure("unknown", FORGOTTEN)
+    if record is not None and has_lost(record, request.operation) and not _may_win_again(request):
+        return Failure("unknown", FORGOTTEN)
+    if recent.cannot_compare(key, record, (), request):
+        return Failure("unknown", FORGOTTEN)
+    if not request.repeated or shows(record, request.operation):
+        return None
+    if has_long_list(record):
+        bucket = coordinator.view.bucket(request.bucket)
+        if is_full(record, rules_of(coordinator, bucket, placement)):
+            return Failure("unknown", KEY_IS_FULL)
+    if not is_within_call(request) and _is_cut_off(coordinator, placement, request):
+        return Failure("unknown", CUT_OFF)
+    waited_ms = coordinator.waited_ms(request, left_ms)
+    if placement.coordinates and recent.may_be_forgotten(key, record, request, waited_ms):
+        return Failure("unknown", FORGOTTEN)
+    return None
+
+
+def lacks_version(
+    coordinator: Coordinator, placement: Placement, key: bytes, record: Record | None, request: PutRequest
+) -> Failure | None:
+    """The refusal of a put that must build on the version that was read, if its coordinator does not hold that."""
+    context = request.context
+    if context is None or not _must_hold_version(coordinator, placement, key, context):
+        return None
+    if shows(record, request.operation) or (record and descends(record.clock, context.clock)):
+        return None
+    is_old = (context.time >> LOGICAL_BITS) + EXPIRED_KEPT_MS < coordinator.ports.clock.wall_ms()
+    if is_old and placement.coordinates and all(map(coordinator.peers.usable, placement.others)):
+        return None  # It was deleted and collected, and a retry would not find it either.
+    return Failure("unknown" if is_repeat(request) else "unavailable", _NOT_HELD)
+
+
+def _must_hold_version(coordinator: Coordinator, placement: Placement, key: bytes, context: Context) -> bool:
+    return needs_version(context) or _may_miss_a_register(coordinator, placement, key, context)
+
+
+def _may_miss_a_register(coordinator: Coordinator, placement: Placement, key: bytes, context: Context) -> bool:
+    """True if the key may have been a register since these totals were read, and this node could not tell.
+
+    A register rewrites sums so that totals no longer fit. Only a filled replica sees that (`misses_register_write`).
+    """
+    if not context.marks or PARTIAL in context.marks:
+        return False
+    if placement.coordinates and split_storage_key(key)[0] not in coordinator.filling.partitions:
+        return False
+    written_ms = (context.time >> LOGICAL_BITS) - coordinator.ports.options.clock_skew_max_ms
+    return 0 < coordinator.rings.left_none_ms >= written_ms
+
+
+def _stands_beside_cells(record: Record, request: PutRequest) -> bool:
+    """True if `record` holds an earlier attempt at `request`, and cells that a repeat would remove."""
+    if request.context is not None or not has_names(record.cells) or has_ended(record, request.operation):
+        return False
+    return done_before(record, request) is not None
+
+
+def _may_win_again(request: PutRequest) -> bool:
+    """For a repeat of a write that has lost by its time. Within the call, the winner is older or concurrent."""
+    return request.repeated and is_within_call(request)
+
+
+def is_within_call(request: PutRequest) -> bool:
+    """True if the call that sent the first attempt of the repeat `request` has not returned yet."""
+    if request.age_ms == FIRST_ATTEMPT or request.age_ms >= AGE_ASSUMED:
+        return True
+    return age_of(request) <= max(_CALL_MS_MIN, 2 * request.timeout_ms)
+
+
+def _is_cut_off(coordinator: Coordinator, placement: Placement, request: PutRequest) -> bool:
+    """True if nodes that cannot be reached may have acknowledged a write that replaced an earlier attempt."""
+    peers, bucket = coordinator.peers, coordinator.view.bucket(request.bucket)
+    needed = overlap(len(placement.replicas), bucket.w, request.w or bucket.w)
+    if not placement.coordinates or 1 + sum(map(peers.usable, placement.others)) < needed:
+        return True
+    return any(sum(map(peers.usable, far)) < overlap(len(far), bucket.w, bucket.w) for far in placement.far)

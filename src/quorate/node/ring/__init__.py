@@ -1,1 +1,0 @@
-"""The ring and its changes: votes, gossip, plans, and members that come and go."""

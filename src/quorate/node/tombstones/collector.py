@@ -1,0 +1,465 @@
+"""Collecting tombstones and expired values: the proof by all members, twice, and the removal (see
+`node.tombstones.rules` for why).
+
+For each key the first of its replicas is the one that acts; the others only answer. Its sweep brings the keys whose
+records hold something dead since before the horizon, in batches.
+
+1. It asks every member of the cluster. Replicas confirm that they hold the very same record, all others that they hold
+   nothing of the key, neither a hint nor a record that they keep no more. They sync before they answer.
+2. After `collect_quiet_ms` it asks again. A member confirms only if it has run for all of that time, so that nothing
+   older is left in its memory. It also notes that the collection is about to take place
+   (`node.tombstones.stamps`).
+3. Then all replicas remove what is dead, from each record that is still the same. Whoever misses that keeps something
+   dead, which spreads at worst as that, and is collected later.
+
+Many batches are under way at a time, so the rate depends neither on the round trip nor on the quiet time. A proof is
+kept in memory only (`waiting_proofs`): a restart forgets it, and the next sweep begins anew. A member that cannot be
+reached, is fenced, lags, is being filled, or whose clock is behind, prevents collections and nothing else; so does a
+change of the members that is under way.
+
+Invariants: mints no versions; removes no record without the proof of all members; everything is bounded.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import OrderedDict
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from typing import Any
+
+import msgspec
+
+from quorate.base.errors import StorageError
+from quorate.base.limits import (
+    COLLECT_ATTEMPTS_MAX,
+    COLLECT_BATCHES_IN_FLIGHT_MAX,
+    COLLECT_ENTRIES_MAX,
+    COLLECT_PROOFS_REMEMBERED_MAX,
+    COLLECT_READS_MAX,
+    COLLECT_TIMEOUT_MS,
+    COLLECT_WAITING_BYTES_MAX,
+    IN_FLIGHT_REQUESTS_MAX,
+)
+from quorate.base.node_ports import Ports
+from quorate.base.read_only import Fence
+from quorate.dynamo.gossip.gather import Answers
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.ring.view import BucketView, ClusterView
+from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.dynamo.versions.storage import Storage
+from quorate.net.fair_share import FairShare
+from quorate.net.waits import Wait, admission, answers, pause, run, survive
+from quorate.node.consensus.registers import pending_in
+from quorate.node.messages import Collect, CollectAsk, CollectReply, Message, Status
+from quorate.node.tombstones.rules import collectable, collected
+from quorate.node.tombstones.waiting_proofs import Batch, Entry, Proof, Terms, WaitingProofs, partitions_of
+from quorate.storage.commit_queue import no_waiter
+from quorate.storage.record_cache import Stored
+
+log = logging.getLogger(__name__)
+
+_ROOM_INTERVAL_MS = 1_000.0
+_FLIGHT_INTERVAL_MS = 20.0
+_REMEMBERED_QUIET_TIMES = 10
+"""A second question that has not come after this many quiet times will not come."""
+_RETRY_INTERVAL_MS = 1_000.0
+_TIMER_TOLERANCE_MS = 5.0
+"""A loop may run a timer this much early."""
+_QUIET_SHARE = 0.95
+"""Of the quiet time, by a member's own clock: monotonic clocks do not run equally fast."""
+
+
+class _InFlight:
+    """Coroutines that run side by side, in a bounded number."""
+
+    def __init__(self, ports: Ports) -> None:
+        self._ports = ports
+        self.count = 0
+
+    async def room(self) -> None:
+        while self.count >= COLLECT_BATCHES_IN_FLIGHT_MAX:
+            await pause(self._ports, _FLIGHT_INTERVAL_MS)
+
+    def start(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        self.count += 1
+        survive(self._ports, coroutine).start(self._ended)
+
+    def _ended(self, _: None) -> None:
+        self.count -= 1
+
+
+class TombstoneCollector:
+    """Both sides: the first replica's batches, and the handlers of CollectAsk and Collect."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        fence: Fence,
+        view: ClusterView,
+        peers: Peers,
+        load: Load,
+        storage: Storage,
+        guests: Callable[[], bool],
+    ) -> None:
+        """`guests()`: is any node connected that has left the cluster, and may still hand over what it holds?"""
+        self._ports = ports
+        self._fence = fence
+        self._view = view
+        self._peers = peers
+        self._load = load
+        self._storage = storage
+        self._guests = guests
+        self.waiting = WaitingProofs()
+        self._first_questions = _InFlight(ports)
+        self._second_questions = _InFlight(ports)
+        self._requests = FairShare(ports)
+        self._maturing = False
+        self._stuck = self._stuck_in_last_pass = 0
+        """Overdue records for which there was no proof."""
+        self._confirmed_ms: OrderedDict[tuple[int, int], float] = OrderedDict()
+        """(member that asked, stamp) → when this node confirmed it the first time (monotonic)."""
+        self._prevented_by: list[int] = []
+        """Members without whose word the last collection that was tried did not take place."""
+
+    def stop(self) -> None:
+        """Drop the requests that wait: the store is about to be closed."""
+        self._requests.clear()
+
+    def horizon_ms(self) -> int:
+        """What has been dead since before this, in Unix milliseconds by this node's clock, may be collected.
+
+        Never later than the quiet time ago, so that what is under way when a proof begins is not dead yet.
+        """
+        options = self._ports.options
+        return self._ports.clock.wall_ms() - max(options.grace_ms, options.collect_quiet_ms)
+
+    def forget_proofs(self) -> None:
+        """A member was restarted, and will not confirm once more what it confirmed before.
+
+        To ask all the same would do harm: the others would write down a collection that did not take place, and a
+        member that was set back meanwhile would take it for one that it had missed.
+        """
+        self._stuck += self.waiting.overdue
+        self.waiting = WaitingProofs()
+
+    def backlog(self) -> int:
+        """About how many records should have been removed by now, of those whose first replica this node is."""
+        return self.waiting.overdue + max(self._stuck, self._stuck_in_last_pass)
+
+    def on_pass_ended(self) -> None:
+        """The sweep has proposed again whatever had no proof before."""
+        self._stuck_in_last_pass, self._stuck = self._stuck, 0
+
+    def waits_for(self) -> list[int]:
+        """Members that have to come back, or to be replaced or removed, before anything can be collected."""
+        return [member for member in self._prevented_by if not self._peers.connected(member)]
+
+    # --- the first replica ---
+
+    def waiting_between(self, lowest: bytes, highest: bytes) -> set[int]:
+        """Digests of records between these storage keys that need not be proposed again."""
+        return self.waiting.digests_between(lowest, highest, self._view.version)
+
+    async def propose(self, batch: Batch) -> None:
+        """Begin to ask all members about records that this node holds; what all confirm is collected in due time.
+
+        Waits while too many batches are under way.
+        """
+        assert 0 < len(batch.entries) <= COLLECT_ENTRIES_MAX
+        while not self._has_room():
+            await pause(self._ports, _ROOM_INTERVAL_MS)
+        await admission(self._ports, self._load.background, 1)
+        await self._first_questions.room()
+        self._first_questions.start(self._prove(batch))
+
+    def _has_room(self) -> bool:
+        """Every member must remember the batches of all members."""
+        share = max(1, COLLECT_PROOFS_REMEMBERED_MAX // (1 + len(self._view.other_numbers)))
+        batches = len(self.waiting) + self._first_questions.count + self._second_questions.count
+        return batches < share and self.waiting.size_bytes < COLLECT_WAITING_BYTES_MAX
+
+    async def _prove(self, batch: Batch) -> None:
+        horizon_ms = self.horizon_ms()
+        stamp = self._new_stamp(partitions_of(batch.entries), horizon_ms)
+        # If the clock was set back since the sweep looked, the records may not be dead by this horizon.
+        whole = batch.whole and batch.horizon_ms <= horizon_ms
+        terms = Terms(self._view.version, horizon_ms, stamp, whole)
+        try:
+            proven = await self._confirmed_by_all(batch.entries, terms, again=False)
+        except StorageError as error:
+            log.error("tombstones and expired values could not be collected: %s", error)
+            return
+        overdue = min(batch.overdue, len(proven))
+        self._stuck += batch.overdue - overdue
+        if not proven:
+            self._ports.count("collections_without_proof")
+            return
+        quiet_ms = self._ports.options.collect_quiet_ms
+        self.waiting.add(Proof(terms, proven, overdue, self._ports.clock.monotonic_ms() + quiet_ms))
+        self._ports.scheduler.call_later(quiet_ms, self._mature)
+
+    def _new_stamp(self, partitions: list[int], horizon_ms: int) -> int:
+        """Members tell this node's batches apart by their stamps, and several may begin in one millisecond."""
+        stamp = self._storage.stamps.next_stamp(partitions, self._view.ring.last_number, horizon_ms)
+        while (self._ports.number, stamp) in self._confirmed_ms:
+            stamp += 1
+        return stamp
+
+    async def _confirmed_by_all(self, entries: list[Entry], terms: Terms, again: bool) -> list[Entry]:
+        """Those of `entries` that every member has confirmed, this one included. Raises `StorageError`."""
+        others, version = self._others(), terms.ring_version
+        out_of_reach = [member for member in others if not self._peers.usable(member)]
+        if out_of_reach or self._fence.broken or self._view.version != version:
+            self._prevented_by = out_of_reach
+            return []
+
+        def question(number: int) -> CollectAsk:
+            horizon_ms, stamp = terms.horizon_ms, terms.stamp
+            return CollectAsk(number, COLLECT_TIMEOUT_MS, version, horizon_ms, entries, stamp, again, terms.whole)
+
+        own = self._consider(self._ports.number, question(0))
+        if own.status != Status.OK or not own.places:
+            return []
+        found = await answers(self._peers, others, question, COLLECT_TIMEOUT_MS)
+        self._prevented_by = [member for member in others if member not in found or found[member].status != Status.OK]
+        if latest_ms := max((reply.latest_ms for reply in found.values()), default=0):
+            self._storage.stamps.heard(partitions_of(entries), latest_ms)
+        places = own.places
+        for member in others:
+            confirmed = _confirmed(found, member)
+            places = [place for place in places if place in confirmed]
+        return [entries[place] for place in places] if await self._synced() else []
+
+    def _others(self) -> Sequence[int]:
+        """Who has to confirm, beside this node: all other members, in reach or not."""
+        return self._view.other_numbers
+
+    def _mature(self) -> None:
+        """Ask again about the batches whose time has come."""
+        if not self._maturing:
+            self._maturing = True
+            run(self._ask_again(), lambda _: None)
+
+    async def _ask_again(self) -> None:
+        """One batch in each turn of the loop."""
+        while self._is_due():
+            await admission(self._ports, self._load.background, 1)
+            await self._second_questions.room()
+            self._ports.scheduler.call_soon(self._collect_oldest)  # An error in one batch must not end this loop.
+            await pause(self._ports, 0)
+        self._maturing = False
+
+    def _collect_oldest(self) -> None:
+        if self._is_due():
+            self._second_questions.start(self._collect(self.waiting.take()))
+
+    def _is_due(self) -> bool:
+        return self.waiting.is_due(self._ports.clock.monotonic_ms() + _TIMER_TOLERANCE_MS)
+
+    async def _collect(self, proof: Proof) -> None:
+        version, horizon_ms, whole = proof.terms.ring_version, proof.terms.horizon_ms, proof.terms.whole
+        try:
+            entries = await self._confirmed_by_all(proof.entries(), proof.terms, again=True)
+            if not entries or self._fence.broken or self._view.version != version:
+                self._ports.count("collections_given_up")
+                self._stuck += proof.overdue
+                return
+            self._remove(entries, horizon_ms, whole)
+        except StorageError as error:
+            log.error("tombstones and expired values could not be collected: %s", error)
+            return
+
+        def order(number: int) -> Message:
+            return Collect(number, COLLECT_TIMEOUT_MS, version, horizon_ms, entries, whole)
+
+        silent = [member for member in self._replicas(entries) if member != self._ports.number]
+        for attempt in range(COLLECT_ATTEMPTS_MAX):
+            if attempt:
+                await pause(self._ports, _RETRY_INTERVAL_MS)
+            done = await answers(self._peers, silent, order, COLLECT_TIMEOUT_MS)
+            silent = [member for member in silent if member not in done]
+            if not silent:
+                return
+        self._ports.count("collections_missed", len(silent))
+
+    def _replicas(self, entries: Sequence[Entry]) -> list[int]:
+        """Who may have to remove any of these."""
+        return list(dict.fromkeys(member for _, replicas, _ in self._runs(entries) for member in replicas))
+
+    def _synced(self) -> Wait[bool]:
+        """Everything that this node has stored so far is on its disk, or False."""
+        return Wait(lambda resume: self._storage.commits.wait(True, lambda _, durable: resume(durable), None))
+
+    # --- every member ---
+
+    def on_ask(self, member: int, message: CollectAsk, age_ms: float) -> None:
+        self._requests.add(self._answer, member, message, age_ms)
+
+    def on_collect(self, member: int, message: Collect, age_ms: float) -> None:
+        self._requests.add(self._obey, member, message, age_ms)
+
+    def _answer(self, member: int, message: CollectAsk, age_ms: float) -> None:
+        """Confirm what this node holds, once it is on the disk: a yes that a power cut takes back proves nothing."""
+        if not self._admits(member, message, age_ms):
+            return
+        try:
+            reply = self._consider(member, message)
+        except StorageError:
+            reply = CollectReply(message.id, Status.FENCED, [])
+        if not reply.places:
+            self._ports.transport.send(member, reply)
+            return
+
+        def synced(_: object, durable: bool) -> None:
+            self._ports.transport.send(member, reply if durable else CollectReply(message.id, Status.FENCED, []))
+
+        self._storage.commits.wait(True, synced, None)
+
+    def _consider(self, member: int, message: CollectAsk) -> CollectReply:
+        """This node's answer, which counts once all that it has written is synced. Raises `StorageError`."""
+        partitions, stamp = partitions_of(message.entries), message.stamp
+        now_ms = self._ports.clock.monotonic_ms()
+        if self._guests():
+            return CollectReply(message.id, Status.NOT_READY, [])
+        if message.again:
+            quiet_ms = now_ms - self._confirmed_ms.pop((member, stamp), now_ms)
+            if quiet_ms < _QUIET_SHARE * self._ports.options.collect_quiet_ms or not self._storage.stamps.has(
+                partitions, stamp
+            ):
+                return CollectReply(message.id, Status.NOT_READY, [])
+        elif not self._storage.stamps.may_confirm(partitions, stamp):
+            return CollectReply(message.id, Status.NOT_READY, [], self._storage.stamps.latest_ms(partitions))
+        places = self._confirmable(message.entries, message.horizon_ms, message.whole)
+        if places and message.again:
+            self._storage.stamps.conclude(partitions, stamp)
+        elif places:
+            self._storage.stamps.confirm(partitions, stamp)
+            self._remember(member, stamp, now_ms)
+        return CollectReply(message.id, Status.OK, places)
+
+    def _remember(self, member: int, stamp: int, now_ms: float) -> None:
+        remembered = self._confirmed_ms
+        remembered[member, stamp] = now_ms
+        oldest_ms = now_ms - _REMEMBERED_QUIET_TIMES * self._ports.options.collect_quiet_ms
+        while len(remembered) > COLLECT_PROOFS_REMEMBERED_MAX or next(iter(remembered.values())) < oldest_ms:
+            remembered.popitem(last=False)
+
+    def _obey(self, member: int, message: Collect, age_ms: float) -> None:
+        """Remove what all members have confirmed, wherever this one still holds it."""
+        if not self._admits(member, message, age_ms):
+            return
+        try:
+            places = self._remove(message.entries, message.horizon_ms, message.whole)
+        except StorageError:
+            self._ports.transport.send(member, CollectReply(message.id, Status.FENCED, []))
+            return
+
+        def written(_: object, durable: bool) -> None:
+            status = Status.OK if durable else Status.FENCED
+            self._ports.transport.send(member, CollectReply(message.id, status, places if durable else []))
+
+        self._storage.commits.wait(False, written, None)
+
+    def _admits(self, member: int, message: CollectAsk | Collect, age_ms: float) -> bool:
+        """May this be answered? Otherwise it has been refused, or dropped."""
+        if message.remaining_ms <= age_ms:
+            self._ports.count("expired_requests_dropped")
+            return False
+        status = Status.OK
+        if message.ring_version != self._view.version:
+            status = Status.STALE_RING
+        elif self._fence.broken:
+            status = Status.FENCED
+        elif self._storage.commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX:
+            status = Status.OVERLOADED
+        elif message.horizon_ms > self.horizon_ms() + self._ports.options.clock_skew_max_ms:
+            # By this node's clock it is too early. One of the two clocks is wrong, and nobody can tell which.
+            self._ports.count("collections_refused_by_clock")
+            status = Status.NOT_READY
+        if status != Status.OK:
+            self._ports.transport.send(member, CollectReply(message.id, status, []))
+            return False
+        return True
+
+    def _confirmable(self, entries: Sequence[Entry], horizon_ms: int, whole: bool = False) -> list[int]:
+        """The places of those of which this node holds what it should: as a replica the record as it is said to be,
+        with something to collect; otherwise nothing; and no hint in either case. Raises `StorageError`."""
+        places: list[int] = []
+        for bucket, replicas, run_of_places in self._runs(entries):
+            if self._ports.number not in replicas:
+                found = self._storage.commits.get_many([entries[place][0] for place in run_of_places])
+                places += [place for place, stored in zip(run_of_places, found, strict=True) if stored is None]
+                continue
+            for place, stored in self._unchanged(entries, run_of_places, bucket):
+                if whole or ((record := _decoded(stored)) is not None and collectable(record, horizon_ms)):
+                    places.append(place)
+        hints = self._storage.hints
+        if not (hints.by_home or hints.in_memory):
+            return places
+        return [place for place in places if not hints.holds(entries[place][0])]
+
+    def _remove(self, entries: Sequence[Entry], horizon_ms: int, whole: bool = False) -> list[int]:
+        """Collect from those that this node holds as they are said to be: their places. Raises `StorageError`."""
+        done: list[int] = []
+        remove = self._storage.records.remove_read
+        for bucket, replicas, run_of_places in self._runs(entries):
+            if self._ports.number not in replicas:
+                continue
+            found = self._unchanged(entries, run_of_places, bucket)
+            if whole and not bucket.serialised:
+                # A key that is named twice must not leave the hash tree twice.
+                for key, (place, stored) in {entries[one[0]][0]: one for one in found}.items():
+                    remove(key, stored, no_waiter, None)
+                    done.append(place)
+                self._ports.count("records_collected", len(found))
+                self._ports.count("siblings_collected", len(found))
+            else:
+                done += [place for place, one in found if self._shrink(entries[place][0], one, bucket, horizon_ms)]
+        return done
+
+    def _shrink(self, key: bytes, stored: Stored, bucket: BucketView, horizon_ms: int) -> bool:
+        """Remove what is dead from one record. False if that is nothing."""
+        record, storage = _decoded(stored), self._storage
+        if record is None:
+            return False
+        left = collected(record, horizon_ms)
+        if left is record or (left is not None and bucket.serialised):
+            return False  # A register goes as a whole.
+        self._ports.count("siblings_collected", len(record.siblings) - (len(left.siblings) if left is not None else 0))
+        if left is not None:
+            storage.records.replace_collected(key, stored[0], encode_record(left), no_waiter, None)
+        elif (storage.registers if bucket.serialised else storage.records).remove(key, stored[0], no_waiter, None):
+            self._ports.count("records_collected")
+        return True
+
+    def _runs(self, entries: Sequence[Entry]) -> Iterator[tuple[BucketView, tuple[int, ...], range]]:
+        """(bucket, replicas, places) of each run of entries that share their partition and bucket."""
+        first = 0
+        while first < len(entries):
+            key = entries[first][0]
+            prefix, end, limit = key[: 3 + key[2]], first + 1, min(len(entries), first + COLLECT_READS_MAX)
+            while end < limit and entries[end][0].startswith(prefix):
+                end += 1
+            bucket = self._view.bucket_of(key)
+            yield bucket, bucket.placement_of(key).keepers, range(first, end)
+            first = end
+
+    def _unchanged(self, entries: Sequence[Entry], places: range, bucket: BucketView) -> list[tuple[int, Stored]]:
+        """The records at these places that are intact, have the given digest, and that no transaction needs."""
+        read = self._storage.records.read_many([entries[place][0] for place in places])
+        found = [(place, one) for place, one in zip(places, read, strict=True) if one and one[0] == entries[place][1]]
+        return [one for one in found if pending_in(one[1][2]) is None] if bucket.serialised else found
+
+
+def _decoded(stored: Stored) -> Record | None:
+    try:
+        return decode_record(stored[2])
+    except msgspec.DecodeError:
+        return None
+
+
+def _confirmed(confirmations: Answers, member: int) -> frozenset[int]:
+    """The places that `member` confirmed; none if it did not answer, or refused."""
+    answer: CollectReply | None = confirmations.get(member)
+    return frozenset(answer.places) if answer is not None and answer.status == Status.OK else frozenset()

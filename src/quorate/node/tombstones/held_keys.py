@@ -1,0 +1,101 @@
+"""Held keys: before a node deletes its copies of some keys, it asks the replicas whether they hold them.
+
+The answering side. A batch of keys with their digests comes in, and the places go back of which this node holds just
+that. What a node keeps no more it sends then (`sweep`); so clearing out costs a list of digests where replicas agree,
+which is nearly everywhere. What a node may have kept too long it forgets (`missed_collections`); so this node answers
+only if it can tell.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from quorate.base.errors import DamagedRecord, PeerError, StorageError
+from quorate.base.limits import HOLDS_ENTRIES_MAX, IN_FLIGHT_REQUESTS_MAX
+from quorate.base.node_ports import Ports
+from quorate.base.read_only import Fence
+from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.storage import Storage
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.messages import HoldsAsk, HoldsReply, Status
+from quorate.node.tombstones.stamps import NONE, Stamps
+
+
+class HeldKeys:
+    """Handler of HoldsAsk."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        fence: Fence,
+        view: ClusterView,
+        rings: RingKeeper,
+        storage: Storage,
+        filling: Filling,
+        meet: Callable[[Mapping[int, Stamps]], None],
+    ) -> None:
+        """`meet(stamps)`: a peer knows these collections."""
+        self._ports = ports
+        self._fence = fence
+        self._view = view
+        self._rings = rings
+        self._storage = storage
+        self._filling = filling
+        self._meet = meet
+
+    def on_holds_ask(self, member: int, message: HoldsAsk, age_ms: float) -> None:
+        """Raises `PeerError` if the batch is larger than any that this program sends, or a key is none."""
+        if len(message.entries) > HOLDS_ENTRIES_MAX:
+            raise PeerError(f"a peer asked about {len(message.entries)} keys at once; {HOLDS_ENTRIES_MAX} are allowed")
+        if message.remaining_ms <= age_ms:
+            self._ports.count("expired_requests_dropped")
+            return
+        if message.ring_version != self._view.version:
+            if self._rings.admits(member, message, age_ms) is False:
+                self._ports.transport.send(member, HoldsReply(message.id, Status.STALE_RING, []))
+            return
+        if (
+            self._fence.broken
+            or not self._view.serves
+            or self._storage.commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX
+        ):
+            self._ports.transport.send(member, HoldsReply(message.id, Status.FENCED, []))
+            return
+        partitions = dict.fromkeys(int.from_bytes(key[:2], "big") for key, _ in message.entries)
+        if message.stamp:
+            self._meet(dict.fromkeys(partitions, (0, message.stamp)))
+        if not all(self._can_tell(partition, bool(message.stamp)) for partition in partitions):
+            confirmed = min(self._storage.stamps.stamps.get(partition, NONE)[0] for partition in partitions)
+            self._ports.transport.send(member, HoldsReply(message.id, Status.NOT_READY, [], confirmed))
+            return
+        try:
+            places = [place for place, (key, digest) in enumerate(message.entries) if self._holds(key, digest)]
+        except StorageError:
+            self._ports.transport.send(member, HoldsReply(message.id, Status.FENCED, []))
+            return
+
+        def synced(_: object, durable: bool) -> None:
+            # What the peer forgets on this word must survive a loss of power here.
+            status = Status.OK if durable else Status.FENCED
+            self._ports.transport.send(member, HoldsReply(message.id, status, places if durable else []))
+
+        self._storage.commits.wait(True, synced, None)
+
+    def _can_tell(self, partition: int, strictly: bool) -> bool:
+        """Is what this node says of a partition to be believed? `strictly`: the peer forgets what is not held here.
+
+        A store that missed no collection has all old copies that there are, also while it is filled: it was set back by
+        less than the peer, and lacks only what is younger. A new disk has missed them all.
+        """
+        return partition not in (self._storage.stamps.missed if strictly else self._filling.held_back)
+
+    def _holds(self, key: bytes, digest: int) -> bool:
+        try:
+            placement = self._view.placement_of(key)
+            stored = self._storage.records.read_written(key, remember=False)
+        except IndexError as error:
+            raise PeerError("a peer asked about a malformed key") from error
+        except DamagedRecord:
+            return False
+        return placement.stores and stored is not None and stored[0] == digest

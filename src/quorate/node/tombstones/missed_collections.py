@@ -1,0 +1,383 @@
+"""Missed collections: what a store does that was set back, and may hold copies of what was deleted and forgotten since.
+
+Nothing is collected without the word of every member, so a store that was merely off, cut off or suspended has missed
+nothing, however long that took. Only a store that was set back to an older state, from a snapshot or a copied disk, can
+have. It finds out when it introduces itself (`node.tombstones.stamps`), and then, partition by partition:
+
+1. It *holds the partition back*: it neither answers for it nor takes anything for it, and gives nothing of it away.
+2. If it has met peers before, in this incarnation, it tells them what it has learned, since one of them may have been
+   set back as well, and waits for `collect_quiet_ms`: until then everything older has left its memory, and theirs.
+3. It goes through its records and hints. Those with an event that is later than the collection cannot have been
+   collected. The others it offers to the key's other replicas, and it removes what none of them holds just so: that was
+   deleted, or overwritten, and comes back from them if it was not. Which replicas there are, only the newest ring says
+   that any peer goes by: this store's own may be as old as its copies.
+4. From then on it takes part again, and is filled by exchanges (`filling`) before it counts for reads.
+
+If all replicas of a key were set back, nobody can tell what was deleted since. Then the one that took part in the
+latest collections keeps what it has, and the others go by it: a cluster restored from its backups empties nothing.
+
+A store that was set back may also have missed a bucket's change from `conflicts=none`. Its registers can hold proposals
+that were never decided, which would now merge like writes. It treats them as old copies, in all partitions: the change
+has put every decided value on all replicas (`node.buckets.conversion_rules`). The bucket may even be `conflicts=none`
+again. The ring then shows a plan that this store took part in and does not remember, and all ballots from before that
+plan are old.
+
+If it has missed that the entries of deleted buckets were freed, their records would be live again
+(`node.buckets.vacant_buckets`). It then treats all records as old copies.
+
+Invariants: partitions in which nothing was collected without this store are not touched; a node that crashes half-way
+begins anew, since its stamps say that it missed something until it is done. Rejected: emptying the partition and
+filling it anew (a moment with one copy less of everything); holding back the whole node (nearly all of it is as good as
+any other copy).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.keyspace import bucket_name, is_storage_key, prefix_end, split_storage_key, storage_key
+from quorate.base.limits import COLLECT_TIMEOUT_MS, HOLDS_ENTRIES_MAX, SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Space
+from quorate.base.read_only import Fence
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
+from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.record import decode_record
+from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot
+from quorate.dynamo.versions.storage import Storage
+from quorate.net.waits import admission, answers, pause, run, survive
+from quorate.node.consensus.registers import decode_register
+from quorate.node.membership.current_ring import HESITATION_MS
+from quorate.node.messages import (
+    HintedRead,
+    HintedWrite,
+    HoldsAsk,
+    HoldsReply,
+    Message,
+    PartialWrite,
+    Read,
+    ReadReply,
+    Status,
+    StoreState,
+    Write,
+    WriteReply,
+)
+from quorate.node.peers.introductions import Introductions
+from quorate.node.tombstones.rules import may_be_collected
+from quorate.node.tombstones.stamps import FOUNDER, NONE, Stamps
+from quorate.storage.commit_queue import no_waiter
+from quorate.storage.envelope import digest_of, unpack
+
+log = logging.getLogger(__name__)
+
+CHECK_INTERVAL_MS: Final = 500.0
+CONVERSION_KEY: Final = b"missed conversion"
+PLAN_KEY: Final = b"missed conversion plan"
+FREEING_KEY: Final = b"missed freeing"
+
+Entry = tuple[bytes, int]
+"""(storage key, digest of the record there)"""
+Found = dict[Entry, Callable[[], object]]
+"""An old copy → how to remove it."""
+
+
+class MissedCollections:
+    """Of one node. `Filling.held_back` is empty in a healthy one."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        fence: Fence,
+        view: ClusterView,
+        peers: Peers,
+        load: Load,
+        storage: Storage,
+        filling: Filling,
+        introductions: Introductions,
+    ) -> None:
+        self._ports = ports
+        self._fence = fence
+        self._view = view
+        self._load = load
+        self._peers = peers
+        self._storage = storage
+        self._filling = filling
+        self._introductions = introductions
+        self._has_met = False
+        """Was there any peer in this incarnation of the node? If not, its memory holds nothing of an earlier one, and
+        no peer that may have been set back as well has been told that this one may be used."""
+        self._due_ms = 0.0
+        self._rings: dict[int, int] = {}
+        """Peer → the ring version that it goes by. Older ones may not name all replicas of a key."""
+        self._running = False
+        self._eldest: dict[int, bool] = {}
+        """Partitions in which this node keeps what it has because all other replicas missed more."""
+        self._stopped = False
+        self._properties = view.metadata.read_table().all_properties()
+        """By the previous ring."""
+        self._version = view.version
+        self._missed_conversion = False
+        """Also set by a missed freeing, which holds back all partitions in the same way."""
+        self._missed_plan = False
+        self._missed_freeing = False
+
+    def start(self) -> None:
+        """Go on where a former incarnation was interrupted, when peers have had the time to connect. Raises
+        `StorageError`."""
+        self._due_ms = self._ports.clock.monotonic_ms() + HESITATION_MS
+        self._missed_conversion = self._ports.engine.get(Space.META, CONVERSION_KEY) is not None
+        self._missed_plan = self._ports.engine.get(Space.META, PLAN_KEY) is not None
+        self._missed_freeing = self._ports.engine.get(Space.META, FREEING_KEY) is not None
+        missed = range(self._view.ring.partitions) if self._missed_conversion else self._storage.stamps.missed
+        self._hold_back(list(missed))
+
+    def on_ring(self) -> None:
+        """Hold back all partitions if a bucket has left `conflicts=none` while this store may be an older copy, or if
+        a change of `conflicts` has passed, or entries were freed, without it."""
+        before, self._properties = self._properties, self._view.metadata.read_table().all_properties()
+        converted = _leaves_none(before, self._properties) and self._may_be_older()
+        version, self._version = self._version, self._view.version
+        holds_any = not self._storage.trees.empty() or bool(self._storage.hints.by_home)
+        freed = holds_any and version < (self._view.bucket_generations.freed or 0)
+        planned = holds_any and self._view.is_member and version < (self._view.metadata.last_conversion or 0)
+        if not (converted or planned or freed):
+            return
+        self._missed_conversion = True
+        self._missed_plan |= planned
+        self._missed_freeing |= freed
+        try:
+            self._hold_back(list(range(self._view.ring.partitions)))
+            keys = {CONVERSION_KEY: True, PLAN_KEY: planned, FREEING_KEY: freed}
+            self._ports.engine.write([(Space.META, key, b"1") for key, missed in keys.items() if missed])
+        except StorageError as error:
+            log.error("could not record that this store has missed a change of buckets: %s", error)
+
+    def _may_be_older(self) -> bool:
+        """With `durability=fsync`, a recent snapshot is not filled at first. The node only abstains."""
+        abstains = self._storage.registers.abstains(storage_key(0, DEFAULTS, b""))
+        return (abstains or bool(self._filling.partitions)) and not self._storage.trees.empty()
+
+    def stop(self) -> None:
+        self._stopped = True
+
+    @property
+    def _newest_ring(self) -> int:
+        return max(self._rings.values(), default=0)
+
+    def on_state(self, peer: int, state: StoreState) -> None:
+        """A peer introduces itself. Raises `StorageError`."""
+        self._rings[peer] = state.ring_version
+        if self._ports.number == FOUNDER and not state.empty and self._storage.stamps.compare_alone(state.stamps):
+            self._storage.commits.wait(False, no_waiter, None)
+        self.meet(state.stamps)
+
+    def meet(self, stamps: Mapping[int, Stamps]) -> None:
+        """Learn what a peer knows of collections. Raises `StorageError`."""
+        now_ms = self._ports.clock.monotonic_ms()
+        holds_nothing = self._storage.trees.empty() and not self._storage.hints.by_home
+        news = self._storage.stamps.meet(stamps, 0 if holds_nothing else self._ports.number)
+        if news:
+            self._storage.commits.wait(False, no_waiter, None)
+        missed = [partition for partition in news if partition in self._storage.stamps.missed]
+        if missed:
+            self._due_ms = now_ms + (self._ports.options.collect_quiet_ms if self._has_met else 0)
+            self._hold_back(missed)
+            self._ports.count("collections_missed_here", len(missed))
+            self._introductions.again()
+        self._has_met = True
+
+    def _hold_back(self, partitions: list[int]) -> None:
+        if not partitions:
+            return
+        if not self._storage.trees.empty():
+            log.warning(
+                "this store is an older copy of itself: %s without it in %d of %d partitions, "
+                "which are compared with the other replicas before they are used",
+                "buckets were changed" if self._missed_conversion else "deleted data was forgotten",
+                len(partitions),
+                self._view.ring.partitions,
+            )
+        self._filling.held_back.update(dict.fromkeys(partitions, True))
+        self._peers.dispatch.screen((Read, Write, PartialWrite, HintedRead, HintedWrite), self._refuses)
+        self._filling.begin(partitions)
+        if not self._running:
+            self._running = True
+            run(self._until_caught_up(), lambda _: None)
+
+    def _refuses(self, member: int, message: Read | Write | PartialWrite | HintedRead | HintedWrite) -> bool:
+        """Answer a request for a partition that is held back."""
+        if int.from_bytes(message.key[:2], "big") not in self._filling.held_back:
+            return False
+        kind = ReadReply if isinstance(message, Read | HintedRead) else WriteReply
+        self._ports.transport.send(member, kind(message.id, Status.NOT_READY))
+        return True
+
+    async def _until_caught_up(self) -> None:
+        while (self._storage.stamps.missed or self._missed_conversion) and not self._stopped:
+            is_due = self._ports.clock.monotonic_ms() >= self._due_ms and self._view.version >= self._newest_ring
+            if is_due and not self._fence.broken:
+                await survive(self._ports, self._look())
+            await pause(self._ports, CHECK_INTERVAL_MS)
+        self._running = False
+
+    async def _look(self) -> None:
+        """Get rid of old copies wherever that is possible now."""
+        try:
+            for partition in list(self._filling.held_back):
+                if await self._without_old_copies(partition):
+                    self._release(partition)
+            self._catch_up()
+            if self._missed_conversion and not self._filling.held_back:
+                self._storage.commits.put_meta(CONVERSION_KEY, None)  # After the removals.
+                if self._missed_freeing:
+                    self._storage.commits.put_meta(FREEING_KEY, None)
+                if self._missed_plan:
+                    self._storage.commits.put_meta(PLAN_KEY, None)
+                self._missed_conversion = self._missed_plan = self._missed_freeing = False
+                self._storage.commits.wait(False, no_waiter, None)
+        except StorageError as error:
+            log.error("old copies could not be looked for: %s", error)
+
+    def _release(self, partition: int) -> None:
+        """Nothing here is older than what was collected: take part again."""
+        self._filling.release(partition)
+        if self._eldest.pop(partition, False):
+            self._filling.finish(partition)
+        if not self._filling.held_back:
+            self._peers.dispatch.unscreen()
+
+    def _catch_up(self) -> None:
+        """What is filled, too, or is not replicated here, has caught up."""
+        done = [
+            p
+            for p in self._storage.stamps.missed
+            if p not in self._filling.held_back and p not in self._filling.partitions
+        ]
+        for partition in done:
+            self._storage.stamps.catch_up(partition)
+        if done:
+            self._storage.commits.wait(False, no_waiter, None)
+        if done and not self._storage.stamps.missed:
+            log.info("this store has caught up with all that was deleted and forgotten without it")
+
+    # --- getting rid of old copies ---
+
+    async def _without_old_copies(self, partition: int) -> bool:
+        """Remove every record and hint that may have been collected. False: nobody can tell which, for now."""
+        stamps, view, prefix = self._storage.stamps, self._view, partition.to_bytes(2, "big")
+        version = view.version
+        stamp = stamps.missed.get(partition, 0)
+        for home in (0, *self._storage.hints.by_home):  # 0: this node's own records.
+            after = b""
+            while True:
+                found, after = self._old_hints(home, prefix, after) if home else self._old_records(prefix, after)
+                if not await self._remove_unheld(partition, found):
+                    return False
+                if not after:
+                    break
+                await pause(self._ports, 0)
+        return stamps.missed.get(partition, 0) == stamp and view.version == version >= self._newest_ring
+
+    def _old_records(self, prefix: bytes, after: bytes) -> tuple[Found, bytes]:
+        """(old records of a partition from above the storage key `after`, where to go on; empty: it was the last)."""
+        self._storage.commits.flush()
+        found: Found = {}
+        size_bytes = 0
+        pairs = self._ports.engine.scan(Space.DATA, after + b"\x00" if after else prefix, prefix_end(prefix))
+        for count, (key, stored) in enumerate(pairs, start=1):
+            try:
+                digest, _, body = unpack(key, stored)
+                if is_storage_key(key, self._view.ring.partitions) and self._is_old(key, body):
+                    found[key, digest] = partial(self._storage.records.remove, key, digest, no_waiter, None)
+            except DamagedRecord:
+                self._storage.records.on_damaged(key)
+            size_bytes += len(stored)
+            if count >= HOLDS_ENTRIES_MAX or size_bytes >= SCAN_CHUNK_BYTES:
+                return found, key
+        return found, b""
+
+    def _old_hints(self, home: int, prefix: bytes, after: bytes) -> tuple[Found, bytes]:
+        """The same of hints for `home`."""
+        hints = self._storage.hints
+        page = hints.page(home, after, HOLDS_ENTRIES_MAX, prefix)
+        found: Found = {}
+        for stored_key, stored in page:
+            key = split_hint_key(stored_key)[1]
+            try:
+                body = unpack_hint(stored_key, stored).body
+            except DamagedRecord:
+                continue  # The handoff reports it.
+            if is_storage_key(key, self._view.ring.partitions) and self._is_old(key, body):
+                found[key, digest_of(key, body)] = partial(hints.remove_if_unchanged, stored_key, stored)
+        return found, page[-1][0] if page else b""
+
+    def _is_old(self, key: bytes, body: bytes) -> bool:
+        if self._missed_freeing and bucket_name(split_storage_key(key)[1]) not in self._view.bucket_generations.buckets:
+            return True
+        try:
+            if self._missed_conversion and self._has_old_ballot(key, decode_register(body).ballot):
+                return True
+            return may_be_collected(decode_record(body), self._storage.stamps.missed.get(key[0] << 8 | key[1], 0))
+        except msgspec.DecodeError:
+            return False  # The sweep reports it.
+
+    def _has_old_ballot(self, key: bytes, ballot: Ballot) -> bool:
+        precedes_plan = self._missed_plan and ballot.ring_version < (self._view.metadata.last_conversion or 0)
+        return ballot != NO_BALLOT and (precedes_plan or not self._view.bucket_of(key).serialised)
+
+    async def _remove_unheld(self, partition: int, found: Found) -> bool:
+        """Remove those that no other replica holds just so. False: nobody can tell."""
+        version = self._view.version
+        groups: dict[tuple[int, ...], list[Entry]] = {}
+        for key, digest in found:
+            homes = self._view.placement_of(key).keepers
+            groups.setdefault(homes, []).append((key, digest))
+        for homes, entries in groups.items():
+            await admission(self._ports, self._load.background, 1 + len(entries) // SCAN_RECORDS_PER_OPERATION)
+            kept = await self._kept(partition, homes, entries, version)
+            if kept is None or self._view.version != version:
+                return False
+            for place, entry in enumerate(entries):
+                if place not in kept:
+                    found[entry]()
+                    self._ports.count("old_copies_removed")
+        return True
+
+    async def _kept(
+        self, partition: int, homes: tuple[int, ...], entries: list[Entry], version: int
+    ) -> frozenset[int] | None:
+        """The places of `entries` that are not to be removed; None if nobody can tell."""
+        stamp = self._storage.stamps.missed.get(partition, 0)
+        others = [home for home in homes if home != self._ports.number]
+
+        def question(number: int) -> Message:
+            return HoldsAsk(number, COLLECT_TIMEOUT_MS, version, entries, stamp)
+
+        found: dict[int, HoldsReply] = await answers(self._peers, others, question, COLLECT_TIMEOUT_MS)
+        whole = [reply for reply in found.values() if reply.status == Status.OK]
+        if whole:
+            return frozenset(place for reply in whole for place in reply.places)
+        mine = self._storage.stamps.stamps.get(partition, NONE)[0]
+        missed_more = [r for r in found.values() if r.status == Status.NOT_READY and r.confirmed <= mine]
+        if len(others) == len(homes) or len(missed_more) < len(others):
+            return None
+        if others:
+            self._eldest[partition] = True
+        return frozenset(range(len(entries)))
+
+
+def _leaves_none(before: Mapping[bytes, BucketProperties], after: Mapping[bytes, BucketProperties]) -> bool:
+    return any(
+        before.get(name, before[DEFAULTS]).conflicts == "none" != after.get(name, after[DEFAULTS]).conflicts
+        for name in {*before, *after}
+    )

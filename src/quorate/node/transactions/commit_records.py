@@ -1,0 +1,124 @@
+"""Removes the marks of this node's transactions, with as few writes and syncs as possible.
+
+A mark may go once its intents are applied, and that is synced. The next commit at the same primary removes it without a
+write of its own. If none comes, it goes together with others, which share messages and engine batches.
+
+Transactions that repeat on the same keys apply their intents without a sync: the next one's intents are synced, and
+replace them. Only the last of such a series has to make up for its sync.
+
+This is only in memory. `recovery` removes the marks that a node has forgotten.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from quorate.base import limits
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.versions.record_types import CommitMark, KeyName, Step
+from quorate.net.waits import Wait, run, together
+from quorate.node.store import PutRequest
+from quorate.node.transactions.backup_pause import BackupPause
+from quorate.node.transactions.protocol import APPLY, FORGET
+from quorate.node.transactions.steps import send, send_to_all
+
+FORGET_AFTER_MS: Final = 3_000
+_LOOK_INTERVAL_MS: Final = 50
+_TOGETHER_MAX: Final = 32
+
+
+class _Primary:
+    __slots__ = ("finished", "latest_keys", "since_ms", "unsynced")
+
+    def __init__(self, since_ms: float) -> None:
+        self.since_ms = since_ms
+        self.latest_keys: tuple[KeyName, ...] = ()
+        """Of the latest mark."""
+        self.finished: list[int] = []
+        """The transactions whose marks are no longer needed."""
+        self.unsynced: CommitMark | None = None
+        """A power failure could bring back its intents."""
+
+
+class OwnMarks:
+    """One for each node."""
+
+    def __init__(self, coordinator: Coordinator, backup_pause: BackupPause) -> None:
+        self._coordinator = coordinator
+        self._backup_pause = backup_pause
+        self._primaries: dict[KeyName, _Primary] = {}
+        """The oldest comes first."""
+        self._is_looking = False
+
+    def unsynced(self, primary: KeyName) -> CommitMark | None:
+        """Ask before storing intents, and pass the result to `removable`."""
+        known = self._primaries.get(primary)
+        return None if known is None else known.unsynced
+
+    def removable(self, primary: KeyName, unsynced: CommitMark | None, prepared: Collection[KeyName]) -> list[int]:
+        """The transactions whose marks a commit may remove. It has synced its intents in the keys `prepared`."""
+        known = self._primaries.get(primary)
+        finished = [] if known is None else known.finished[: limits.COMMIT_MARKS_MAX - 1]
+        if unsynced is not None and all(key in prepared for key in unsynced.keys):
+            finished.append(unsynced.transaction)
+        return finished
+
+    def on_committed(self, primary: KeyName, mark: CommitMark, removed: Sequence[int]) -> bool:
+        """True: apply the intents without a sync. False: call `on_finished` when they are synced."""
+        known = self._entry(primary, renews=True, removed=removed)
+        repeats = known.latest_keys == mark.keys and 0 < len(mark.keys) <= limits.FAN_OUT_REQUESTS_MAX
+        known.latest_keys = mark.keys
+        if repeats and known.unsynced is None:
+            known.unsynced = mark
+        return known.unsynced is mark
+
+    def on_finished(self, primary: KeyName, transaction: int) -> None:
+        finished = self._entry(primary).finished
+        if len(finished) < limits.COMMIT_MARKS_MAX - 1:
+            finished.append(transaction)
+
+    def _entry(self, primary: KeyName, renews: bool = False, removed: Sequence[int] = ()) -> _Primary:
+        ports, known = self._coordinator.ports, self._primaries.get(primary)
+        if known is None:
+            known = self._primaries[primary] = _Primary(ports.clock.monotonic_ms())
+        elif renews:
+            known.finished = [one for one in known.finished if one not in removed]
+            if known.unsynced is not None and known.unsynced.transaction in removed:
+                known.unsynced = None
+            if not known.finished and known.unsynced is None:
+                known.since_ms = ports.clock.monotonic_ms()
+                self._primaries[primary] = self._primaries.pop(primary)
+        if not self._is_looking:
+            self._is_looking = True
+            ports.scheduler.call_later(_LOOK_INTERVAL_MS, self._look)
+        return known
+
+    def _look(self) -> None:
+        ports, due = self._coordinator.ports, list[tuple[KeyName, _Primary]]()
+        old_ms = ports.clock.monotonic_ms() - FORGET_AFTER_MS
+        for primary, known in self._primaries.items():
+            if known.since_ms > old_ms:
+                break
+            due.append((primary, known))
+        for primary, _ in due:
+            del self._primaries[primary]
+        self._is_looking = bool(self._primaries)
+        if self._is_looking:
+            ports.scheduler.call_later(_LOOK_INTERVAL_MS, self._look)
+        if due:
+            run(self._forget_all(due), lambda _: None)
+
+    async def _forget_all(self, due: list[tuple[KeyName, _Primary]]) -> None:
+        def started(primary: KeyName, known: _Primary) -> Wait[None]:
+            return Wait(lambda resume: run(self._backup_pause.outside(lambda: self._forget(primary, known)), resume))
+
+        for at in range(0, len(due), _TOGETHER_MAX):
+            await together(started(*one) for one in due[at : at + _TOGETHER_MAX])
+
+    async def _forget(self, primary: KeyName, known: _Primary) -> None:
+        finished, mark = known.finished, known.unsynced
+        if mark is not None and await send_to_all(self._coordinator, mark.keys, Step(APPLY, mark.transaction)):
+            finished.append(mark.transaction)
+        if finished:
+            await send(self._coordinator, PutRequest(*primary, step=Step(FORGET, finished=tuple(finished))))

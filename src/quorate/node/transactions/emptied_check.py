@@ -1,0 +1,210 @@
+"""Keep members that have lost their disks together from serving half a transaction.
+
+A member that starts with an empty store, unless it founds or joins the cluster, is *emptied*, and notes that. It asks
+the other members for their traces, and whether they are emptied too. While the emptied members could have lost part of
+a transaction (`node.transactions.partial_transactions`), they abstain on the affected buckets. A member drops its note
+when it is filled and no bucket is affected, not even in the keys that it keeps for a rollback, or when it runs with
+`--accept-partial-transactions`.
+
+Two emptied replicas see each other's notes: each one's filling waits for the other, and each new connection voids the
+member's last answer. A fellow replica that has not answered counts as emptied. Any silent member may have any trace.
+
+Rejected: to drop the note if all sources of the filling were whole. The first emptied replica to finish looks whole.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import Final
+
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import storage_key
+from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.storage import Storage
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.transactions.emptied_note import NOT_KNOWN
+from quorate.node.transactions.partial_transactions import LostDisks, may_have_lost_writes
+from quorate.node.transactions.trace_survey import Replies, ask_for_traces
+from quorate.node.transactions.traces import Traces
+
+log = logging.getLogger(__name__)
+
+LOOK_INTERVAL_MS: Final = 100.0
+ASK_INTERVAL_MS: Final = 2_000.0
+
+
+class EmptiedCheck:
+    """Of one node."""
+
+    def __init__(
+        self, ports: Ports, view: ClusterView, peers: Peers, rings: RingKeeper, storage: Storage, filling: Filling
+    ) -> None:
+        self._ports = ports
+        self._view = view
+        self._peers = peers
+        self._rings = rings
+        self._filling = filling
+        self._note = storage.emptied
+        self._traced = storage.registers.traced
+        self._answers: dict[int, Traces | None] = {}
+        """Member → its last answer on its latest connection; None: it did not answer in time."""
+        self._asking: dict[int, object] = {}
+        """Member → a token of the question that is under way."""
+        self._asked_ms = 0.0
+        self._judged = False
+        """Does `_clear`, and what the note covers, follow from the present ring and answers?"""
+        self._clear = False
+        self._was_clear = False
+        """Then its own disk alone has lost nothing, even if a bucket's n is lowered before it is filled."""
+        self._lost = LostDisks()
+        """What it was last judged by."""
+        self._complete: LostDisks | None = None
+        """The first answers of all members since the last lost disk. Later traces are of whole transactions."""
+        self._announced: LostDisks | None = None
+        self._first_version = view.version
+
+    def start(self) -> None:
+        self._tick()
+
+    def on_connected(self, member: int) -> None:
+        """`member` may have lost its disk since its last answer."""
+        if self._note.version:
+            self._answers.pop(member, None)
+            self._asking.pop(member, None)
+            self._note.buckets = None
+            self._judged = False
+
+    def look_again(self) -> None:
+        """The ring has changed, or a member can be asked now."""
+        self._judged = False
+        self._look()
+
+    def _tick(self) -> None:
+        self._look()
+        if self._note.version:
+            self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._tick)
+
+    def _look(self) -> None:
+        try:
+            if self._note.version:
+                self._go_on()
+        except StorageError as error:
+            log.debug("the disk has failed, which fences the node: it goes on abstaining (%s)", error)
+
+    def _go_on(self) -> None:
+        """Raises `StorageError`."""
+        view, note = self._view, self._note
+        knows_ring = view.serves and view.version >= self._rings.chain.ring.version
+        if self._rings.founded:
+            self._drop()
+            return
+        # Until one of these holds, it may be a founder, and a restart finds the store empty again.
+        if knows_ring or self._rings.chain.wiped or view.version > self._first_version:
+            note.write(view.version if knows_ring and note.version == NOT_KNOWN else note.version)
+        if not knows_ring:
+            return
+        accepted = self._ports.options.accept_partial_transactions
+        if not view.has_registers or not view.is_member or accepted:
+            self._drop()
+            return
+        connected = [member for member in view.other_numbers if self._peers.connected(member)]
+        self._ask(connected)
+        if not self._judged and all(member in self._answers for member in connected):
+            self._judge()
+        is_filled = not self._filling.partitions and not note.votes_forgotten()
+        if self._judged and self._clear and is_filled:
+            self._drop()
+        elif self._judged:  # Members that have yet to connect are no news while this one is being filled.
+            self._announce(self._lost if is_filled else self._lost._replace(silent=()))
+
+    def _drop(self) -> None:
+        """Raises `StorageError`."""
+        self._note.write(0)
+        self._announce(LostDisks())
+
+    def _ask(self, connected: list[int]) -> None:
+        """Ask those that have no answer yet. While a bucket may be affected, ask all again from time to time."""
+        now_ms = self._ports.clock.monotonic_ms()
+        again = self._judged and not self._clear and now_ms - self._asked_ms >= ASK_INTERVAL_MS
+        for member in connected:
+            if member not in self._asking and (again or member not in self._answers):
+                self._asked_ms = now_ms
+                token = self._asking[member] = object()
+                ask_for_traces(self._peers, [member], partial(self._on_answer, member, token))
+
+    def _on_answer(self, member: int, token: object, answers: Replies) -> None:
+        if self._asking.get(member) is not token:
+            return
+        del self._asking[member]
+        answer = answers[member].traces if answers else self._answers.get(member)
+        if member not in self._answers or answer != self._answers[member]:
+            self._answers[member] = answer
+            self._judged = False
+            self._ports.scheduler.call_soon(self._look)
+
+    def _judge(self) -> None:
+        view, note = self._view, self._note
+        others = [member for member in view.other_numbers if member not in view.ring.stopped]
+        answers = {member: answer for member in others if (answer := self._answers.get(member)) is not None}
+        notes = [self._traced.traces(), *answers.values()]
+        emptied = {member: answer.emptied for member, answer in answers.items() if answer.emptied}
+        emptied[self._ports.number] = note.version
+        silent = [member for member in others if member not in answers]
+        self._lost = self._weighed(LostDisks(emptied, note.version, notes, silent))
+        found = [self._lost.exposure(view.metadata)]
+        fellows = dict.fromkeys(sorted(self._fellows().intersection(silent)), NOT_KNOWN)
+        if fellows:
+            found.append(LostDisks(emptied | fellows, note.version, notes).exposure(view.metadata))
+        names = [one.names for one in found]
+        note.buckets = None if None in names else frozenset().union(*filter(None, names))
+        # A silent fellow may be emptied and, with the other silent members, also have the only trace.
+        unsure = bool(fellows) and may_have_lost_writes(view.metadata, [*emptied, *fellows])
+        self._judged, self._clear = True, note.buckets == frozenset() and not unsure
+        self._was_clear |= self._clear
+        self._announced = None
+        if found[0].buckets:
+            self._keep_traces(notes)
+            if not silent and len(emptied) <= len(answers):  # A member has kept its disk, and may lose it later.
+                self._traced.note_all_before(min(max([one.all_before for one in notes]), note.version + 1))
+
+    def _weighed(self, lost: LostDisks) -> LostDisks:
+        """`lost`, without what has happened since all members answered, and so cannot have lost anything."""
+        if self._was_clear and len(lost.emptied) == 1:
+            return LostDisks()
+        if self._complete is not None and lost.emptied.items() <= self._complete.emptied.items():
+            return lost._replace(notes=self._complete.notes, silent=())
+        if not lost.silent:
+            self._complete = lost
+        return lost
+
+    def _fellows(self) -> set[int]:
+        """The members that vote on any register together with this one."""
+        view, me = self._view, self._ports.number
+        kinds = {one.scheme: one for one in [view.bucket(DEFAULTS), *view.named().values()] if one.serialised}
+        groups = {placement.homes for bucket in kinds.values() for placement in bucket.placements}
+        return {member for group in groups if me in group for member in group}
+
+    def _keep_traces(self, notes: list[Traces]) -> None:
+        """The members that have reported them may be away after this node's next start."""
+        for traces in notes:
+            for bucket, trace in traces.buckets.items():
+                if self._note.covers(storage_key(0, bucket, b"")):
+                    self._traced.note(storage_key(0, bucket, b""), trace)
+
+    def _announce(self, lost: LostDisks) -> None:
+        if lost == self._announced:
+            return
+        self._announced, note, metadata = lost, self._note, self._view.metadata
+        notice = lost.notice(metadata)
+        note.affects_live_keys = bool(notice and lost.exposure(metadata).buckets)
+        if notice != note.notice:
+            note.notice = notice
+            if notice:
+                log.error("%s", notice)
+            else:
+                log.info("no longer withholding votes because of lost disks")

@@ -1,0 +1,75 @@
+"""The note that this member has lost its disk, and the registers on which it therefore abstains.
+
+`node.transactions.emptied_check` stores the note, decides what it covers, and drops it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from quorate.base.keyspace import bucket_generation_of, bucket_name, split_storage_key
+from quorate.base.ports import Engine, Space
+from quorate.base.ranges import COUNT_MAX
+from quorate.dynamo.ring.transition import Stage
+from quorate.dynamo.ring.view import ClusterView
+from quorate.node.transactions.partial_transactions import moves_any
+from quorate.storage.documents import opened, sealed
+
+EMPTIED_KEY: Final = b"emptied"
+NOT_KNOWN: Final = COUNT_MAX
+
+
+class EmptiedNote:
+    """Of one node."""
+
+    def __init__(self, engine: Engine, view: ClusterView) -> None:
+        """Raises `StorageError`."""
+        self._engine = engine
+        self._view = view
+        self.version = 0
+        """The disk was lost at this ring version or before; later bucket generations have lost nothing. 0: no note."""
+        self.buckets: frozenset[bytes] | None = None
+        """The names of the buckets that the note covers; None: all."""
+        self.notice = ""
+        """For the operator, if transactions could be half-applied."""
+        self.affects_live_keys = False
+        """False if the notice is only about keys that are kept for a rollback."""
+        self.votes_forgotten: Callable[[], bool] = lambda: False
+        """Is the filling that precedes voting still to begin (`node.consensus.votes`)?"""
+        self._stored = 0
+        stored = engine.get(Space.META, EMPTIED_KEY)
+        if stored is not None:
+            document = opened(stored)
+            self.version = self._stored = NOT_KNOWN if document is None else msgspec.msgpack.decode(document, type=int)
+
+    def begin(self) -> None:
+        """This node has started with an empty store and without its votes."""
+        self.version = NOT_KNOWN
+
+    def covers(self, key: bytes) -> bool:
+        """Must this node abstain on the register under this storage key?"""
+        bucket = split_storage_key(key)[1]
+        if not self.version or bucket_generation_of(bucket) > self.version:
+            return False
+        return self.buckets is None or bucket_name(bucket) in self.buckets
+
+    def bars_plan(self) -> bool:
+        """Would the next stage of the plan under way let other replicas serve registers that this note covers?"""
+        view, metadata = self._view, self._view.metadata
+        plan = view.ring.transition
+        if not self.version or self.buckets == frozenset() or plan is None or plan.stage != Stage.READ_OLD:
+            return False
+        before, table = metadata.former or metadata.buckets, metadata.bucket_generations
+        return view.joint.moves or moves_any(before, metadata.buckets, table, self.buckets, self.version)
+
+    def write(self, version: int) -> None:
+        """0 drops the note. Raises `StorageError`."""
+        self.version = version or self.version
+        if version != self._stored:
+            document = sealed(msgspec.msgpack.encode(version)) if version else None
+            self._engine.write([(Space.META, EMPTIED_KEY, document)])
+            self._stored = version
+        self.version = version

@@ -1,0 +1,258 @@
+"""What the steps of a transaction (`node.transactions.protocol`) do to one register, and how an intent affects other
+requests.
+
+An intent does not change the key's version. It holds the put, which becomes an event when it is applied. That cannot
+fail: the put was tried when the intent was stored, the value cannot change under an intent, and the put is applied with
+the time and the bucket's `ttl` of that trial.
+
+A proposer may apply a step twice, so each one recognises its own effect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.limits import COMMIT_MARKS_MAX, PAGE_FANOUT
+from quorate.dynamo.versions.actor import ACTOR_MAX, EPOCH_MASK
+from quorate.dynamo.versions.dotted_version_vectors import context_of
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record import decode_record, encode_record
+from quorate.dynamo.versions.record_types import (
+    EMPTY_CONTEXT,
+    NO_BALLOT,
+    Actor,
+    CommitMark,
+    Intent,
+    KeyName,
+    Pending,
+    Record,
+    Step,
+)
+from quorate.dynamo.versions.version_vectors import descends
+from quorate.node.consensus.register_values import NextEvent, RegisterValue, Request, Result
+from quorate.node.consensus.registers import encode_register, pending_in, trace_in
+from quorate.node.crdt.changes import ALWAYS, CLEAR, Outcomes, is_long
+from quorate.node.expiry.key_epochs import has_expired, lives
+from quorate.node.pages.page_set import PageSet
+from quorate.node.store import Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.node.transactions.protocol import (
+    ABORTED,
+    APPLY,
+    CHECK,
+    COMMIT,
+    COMMITTED,
+    DISCARD,
+    FORGET,
+    GUARD,
+    NO_VERSION,
+    OPEN,
+    PREPARE,
+    RESERVE,
+    WRITE,
+)
+
+REFUSED: Final = PutResult(EMPTY_CONTEXT, 0, (), False)
+DONE: Final = PutResult(EMPTY_CONTEXT, 0)
+_NOTHING: Final = Pending()
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(PutRequest).decode
+
+_Paging = tuple[PageSet | None, int]
+"""The pages and the fanout of a `RegisterValue`."""
+
+
+class Blocked(NamedTuple):
+    """A request has met an intent, and was not done."""
+
+    intent: Intent
+    before: GetResult | None
+    """The answer to a get as long as the transaction is open. None: the request has to wait for the verdict."""
+
+
+def apply(value: RegisterValue, request: Request) -> Result | Blocked:
+    """`value.apply`, for a step or for a register with `pending` transactions."""
+    intent = (value.pending or _NOTHING).intent
+    if not isinstance(request, PutRequest):
+        return value.apply(request) if intent is None else _get_under(intent, value, request)
+    step = request.step
+    if step is not None and step.action not in (RESERVE, WRITE):
+        return _step(value, request, step)
+    if intent is not None:
+        return Blocked(intent, None)
+    if step is not None and step.action == RESERVE:
+        found = value.apply(GetRequest(request.bucket, request.key))
+        return replace(DONE, before=found) if isinstance(found, GetResult) else found
+    return value.apply(request)
+
+
+def restored(
+    key: bytes, body: bytes, body_of: Callable[[KeyName], bytes | None], pages: PageSet | None = None
+) -> bytes:
+    """A record of a backup, with its intent resolved. `body_of` gives other records of the same backup."""
+    intent = (pending_in(body) or _NOTHING).intent
+    if intent is None:
+        return body
+    record: Record = decode_record(body)
+    if is_marked(pending_in(body_of(intent.primary) or b""), intent.transaction):
+        record = if_committed(key, record, intent, pages)
+    trace = trace_in(body)
+    return encode_register(record, NO_BALLOT, trace=trace) if trace else encode_record(record)
+
+
+def if_committed(
+    key: bytes, record: Record, intent: Intent, pages: PageSet | None, names: set[bytes] | None = None
+) -> Record:
+    """What `record` holds if the transaction of its intent commits. `names`: of the only cells that must be right."""
+    if names is not None and intent.write and is_long((write := _decode(intent.write)).changes):
+        changes = tuple([one for one in write.changes if one.name in names or one.action == CLEAR])
+        intent = replace(intent, write=_encode(replace(write, changes=changes)) if changes else b"")
+    actor = ACTOR_MAX - (intent.transaction & EPOCH_MASK)  # No member has it, and each restore chooses the same.
+    return _committed(record, intent, key, lambda _: (actor, 0), (pages, PAGE_FANOUT)).record or record
+
+
+def _committed(record: Record, intent: Intent, key: bytes, next_event: NextEvent, paging: _Paging) -> RegisterValue:
+    """`record` after the put in `intent`."""
+    value = _as_prepared(record, intent, key, next_event, paging)
+    if intent.write:
+        value.apply(_decode(intent.write))
+    return value
+
+
+def is_marked(pending: Pending | None, transaction: int) -> bool:
+    return pending is not None and any(mark.transaction == transaction for mark in pending.marks)
+
+
+def _get_under(intent: Intent, value: RegisterValue, request: GetRequest) -> Result | Blocked:
+    if value.record is not None and has_expired(value.record, value.now_ms()):
+        return Blocked(intent, None)  # An expiry is a write.
+    found = value.apply(request)
+    return Blocked(intent, found) if intent.write and isinstance(found, GetResult) else found
+
+
+def _step(value: RegisterValue, request: PutRequest, step: Step) -> Result:
+    if step.action in (PREPARE, GUARD):
+        return _prepare(value, request, step)
+    if step.action == COMMIT:
+        return _commit(value, request, step)
+    if step.action in (APPLY, DISCARD):
+        _resolve(value, request.key, step)
+        return DONE
+    if step.action == FORGET:
+        _forget(value, step)
+        return DONE
+    return replace(DONE, outcomes=(_verdict(value, request, step),))
+
+
+def _prepare(value: RegisterValue, request: PutRequest, step: Step) -> Result:
+    pending, intent = value.pending or _NOTHING, step.intent
+    if intent is None:
+        return Failure("caller", "the step has no intent")
+    if pending.intent is not None:
+        if pending.intent.transaction != intent.transaction:
+            return REFUSED
+        intent = pending.intent
+    else:
+        # The time comes first: the key must not expire between the read and the trial.
+        intent = replace(intent, now_ms=value.now_ms(), ttl_ms=value.ttl_ms())
+        value.delete_if_expired()
+        if request.context is not None and request.context.clock != context_of(value.record).clock:
+            return REFUSED
+    outcomes: Outcomes = ()
+    if step.action == PREPARE:
+        write = replace(request, context=None, condition=ALWAYS, step=None)
+        trial = _as_prepared(value.record, intent, request.key, _trial_event, (value.pages, value.fanout)).apply(write)
+        if not isinstance(trial, PutResult):
+            return trial
+        intent, outcomes = replace(intent, write=_encode(write)), trial.outcomes[:1]
+    if value.record is None:
+        value.record = Record({}, [])  # It has the version of an absent key.
+    _set(value, intent, pending.marks)
+    return replace(DONE, outcomes=outcomes)
+
+
+def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
+    if is_marked(value.pending, step.transaction):
+        return DONE
+    _forget(value, step)
+    pending = value.pending or _NOTHING
+    if pending.intent is not None:
+        return REFUSED
+    if len(pending.marks) >= COMMIT_MARKS_MAX:
+        return Failure("overloaded", "too many transactions on this key are unfinished", [], 100)
+    result = value.apply(request)
+    if not isinstance(result, PutResult):
+        return result
+    if not result.done:
+        return REFUSED
+    if value.dot is None:
+        value.advance()  # The proposer recognises its own proposal by the event.
+    _set(value, None, (*pending.marks, CommitMark(step.transaction, step.keys)))
+    return DONE
+
+
+def _verdict(value: RegisterValue, request: PutRequest, step: Step) -> int:
+    if is_marked(value.pending, step.transaction):
+        return COMMITTED
+    record, expected = value.record, (request.context or EMPTY_CONTEXT).clock
+    clock = context_of(record).clock
+    if clock == expected:
+        if step.action == CHECK:
+            return OPEN
+        value.advance()
+    elif not (clock and expected) and not (record is not None and lives(record, value.now_ms())):
+        # While replicas collect a tombstone, it can vanish and return. A new one rules out the expected version.
+        value.advance()
+    elif expected != NO_VERSION and not descends(clock, expected):
+        value.advance()  # The expected version may be a guess of a proposal that is decided later.
+    return ABORTED
+
+
+def _resolve(value: RegisterValue, key: bytes, step: Step) -> None:
+    pending = value.pending or _NOTHING
+    intent = pending.intent
+    if intent is None or intent.transaction != step.transaction or value.record is None:
+        return
+    if step.action == APPLY:
+        after = _committed(value.record, intent, key, value.next_event, (value.pages, value.fanout))
+        value.record, value.dot = after.record, after.dot or value.dot
+    _set(value, None, pending.marks)
+
+
+def _forget(value: RegisterValue, step: Step) -> None:
+    if value.pending is not None and step.finished:
+        marks = tuple([mark for mark in value.pending.marks if mark.transaction not in step.finished])
+        _set(value, value.pending.intent, marks)
+
+
+def _set(value: RegisterValue, intent: Intent | None, marks: tuple[CommitMark, ...]) -> None:
+    value.pending = Pending(intent, marks) if intent is not None or marks else None
+
+
+class _StoppedClock:
+    def __init__(self, now_ms: int) -> None:
+        self._now_ms = now_ms
+
+    def wall_ms(self) -> int:
+        return self._now_ms
+
+    def monotonic_ms(self) -> float:
+        return 0.0
+
+
+def _as_prepared(
+    record: Record | None, intent: Intent, key: bytes, next_event: NextEvent, paging: _Paging
+) -> RegisterValue:
+    """`record` at the time of `intent`. With a later time, a write could outlive an expiry that followed the commit."""
+
+    def event(before: Record | None) -> tuple[Actor, int]:
+        return next_event(before)[0], max(intent.now_ms << LOGICAL_BITS, context_of(before).time + 1)
+
+    return RegisterValue(event, _StoppedClock(intent.now_ms), key, record, intent.ttl_ms, *paging)
+
+
+def _trial_event(record: Record | None) -> tuple[Actor, int]:
+    return ACTOR_MAX, 0

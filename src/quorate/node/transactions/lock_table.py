@@ -1,0 +1,171 @@
+"""Holds back the requests of a register at its proposer: those that wait for an intent, or for their turn.
+
+Without turns, the transactions nearest to a key would win every race. So one that has lost takes a *ticket*, and
+reserves its keys as it reads them. Other writers wait until it has written, or its lease ends. A lower ticket is older,
+and takes a turn away from a higher one, so transactions never wait in a cycle. An ordinary write ends a turn rather
+than miss its time limit.
+
+Turns live only in memory. Losing them costs an attempt, never correctness.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from quorate.base.limits import CHANGES_WAITING_MAX, INTENT_PATIENCE_MS, INTENT_WAIT_MS_MAX
+from quorate.dynamo.versions.record_types import Step
+from quorate.node.crdt.key_queues import WaitingRequest
+from quorate.node.store import Failure, GetRequest, PutRequest
+from quorate.node.transactions.intents import DONE, REFUSED
+from quorate.node.transactions.protocol import (
+    APPLY,
+    CHECK,
+    COMMIT,
+    DISCARD,
+    GUARD,
+    PREPARE,
+    RELEASE,
+    RESERVE,
+    WRITE,
+    is_ordinary,
+)
+
+if TYPE_CHECKING:
+    from quorate.dynamo.quorum.coordinator import Coordinator
+
+_LOOK_INTERVAL_MS: Final = 250
+_BUSY: Final = Failure("overloaded", "too many requests wait for a transaction on this key", [], 100)
+_BACKING_UP: Final = Failure("overloaded", "transactions on several keys wait for a backup to begin", [], 100)
+
+
+class _Turn(NamedTuple):
+    ticket: int
+    waiting: list[WaitingRequest]
+    since_ms: float
+    """Both pass on to each older ticket that takes the turn away."""
+
+
+class Gate:
+    """One for each node."""
+
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
+        self._turns: dict[bytes, _Turn] = {}
+        self.blocked: dict[bytes, list[WaitingRequest]] = {}
+        """Storage key → the requests whose `outcome` is `Blocked`. They run again when the intent is resolved."""
+        self.on_blocked: Callable[[bytes], None] = lambda key: None
+
+    def admit(self, key: bytes, requests: list[WaitingRequest]) -> list[WaitingRequest]:
+        """The requests that the proposer is to run now, in their order. The others are answered or held."""
+        if len(requests) == 1 and key not in self._turns and _step_of(requests[0]) is None:
+            return requests
+        first: list[WaitingRequest] = []
+        others: list[WaitingRequest] = []
+        left = deque(requests)
+        while left:
+            one = left.popleft()
+            step = _step_of(one)
+            if not one.answered and (step is None or self._is_possible(one, step)):
+                if step is not None and step.action in (APPLY, DISCARD):
+                    first.append(one)
+                elif self._has_turn(key, one, step, left):
+                    others.append(one)
+        if first:  # Those that were blocked have had their turn. If they waited for another, they could starve.
+            first += [one for one in self.blocked.pop(key, ()) if not one.answered]
+        for one in first + others:
+            one.begun = True
+        return first + others
+
+    def block(self, key: bytes, one: WaitingRequest) -> None:
+        """The request has met an intent."""
+        self._hold(one, self.blocked.setdefault(key, []))
+        self.on_blocked(key)
+
+    def patient_until_ms(self, write: WaitingRequest, since_ms: float) -> float:
+        """When a transaction that has held the key since `since_ms` must give way, to leave the write time of its own.
+
+        Even a write with a short time limit does not stop a transaction that has only just taken the key.
+        """
+        timeout_ms: int = write.request.timeout_ms or self._coordinator.ports.options.request_timeout_ms
+        least_ms = min(since_ms, write.ends_ms - timeout_ms) + INTENT_PATIENCE_MS
+        return max(least_ms, write.ends_ms - min(INTENT_PATIENCE_MS, timeout_ms // 2))
+
+    def _is_possible(self, one: WaitingRequest, step: Step) -> bool:
+        if self._coordinator.storage.registers.frozen and step.action not in (CHECK, RESERVE, RELEASE, WRITE):
+            one.answer(_BACKING_UP)
+        return not one.answered
+
+    def _has_turn(self, key: bytes, one: WaitingRequest, step: Step | None, left: deque[WaitingRequest]) -> bool:
+        """If the request ends a turn, those that have waited join `left`."""
+        turn = self._turns.get(key)
+        is_own = turn is not None and step is not None and turn.ticket == step.ticket
+        if step is None or step.action == RESERVE or (step.action == WRITE and not is_own):
+            if step is not None and step.action == RESERVE and (turn is None or step.ticket <= turn.ticket):
+                last = turn or _Turn(0, [], self._coordinator.ports.clock.monotonic_ms())
+                self._begin_turn(key, _Turn(step.ticket, last.waiting, last.since_ms), step)
+            elif turn is not None and not isinstance(one.request, GetRequest):
+                self._hold(one, turn.waiting)
+                if is_ordinary(step):
+                    self._give_way_in_time(key, one, turn)
+                return False
+            return True
+        if step.action not in (PREPARE, GUARD, COMMIT, WRITE, RELEASE):
+            return True
+        if is_own:
+            left.extendleft(reversed(self._end_turn(key)))
+        if step.action == RELEASE or not (is_own or turn is None):
+            one.answer(DONE if step.action == RELEASE else REFUSED)
+            return False
+        return True
+
+    def _begin_turn(self, key: bytes, turn: _Turn, step: Step) -> None:
+        """A lease beyond `INTENT_WAIT_MS_MAX` lasts only while the member that has sent the step is connected."""
+        scheduler, holder = self._coordinator.ports.scheduler, step.transaction
+
+        def wait(left_ms: int, most_ms: int) -> None:
+            scheduler.call_later(min(left_ms, most_ms), lambda: look(left_ms - most_ms))
+
+        def look(left_ms: int) -> None:
+            if self._turns.get(key) is not turn:
+                return
+            if left_ms > 0 and self._coordinator.peers.connected(holder):
+                wait(left_ms, _LOOK_INTERVAL_MS)
+            else:
+                self._coordinator.queues.resume(key, self._end_turn(key))
+
+        self._turns[key] = turn
+        wait(step.lease_ms, INTENT_WAIT_MS_MAX)
+
+    def _give_way_in_time(self, key: bytes, write: WaitingRequest, met: _Turn) -> None:
+        def look() -> None:
+            turn = self._turns.get(key)
+            if turn is not None and turn.waiting is met.waiting and not write.answered:
+                self._coordinator.queues.resume(key, self._end_turn(key))
+
+        ports = self._coordinator.ports
+        wait_ms = self.patient_until_ms(write, met.since_ms) - ports.clock.monotonic_ms()
+        ports.scheduler.call_later(max(0.0, wait_ms), look)
+
+    def _end_turn(self, key: bytes) -> list[WaitingRequest]:
+        """Those that have waited: plain writes first, then the lowest ticket."""
+        return sorted(self._turns.pop(key).waiting, key=_ticket_of)
+
+    def _hold(self, one: WaitingRequest, waiting: list[WaitingRequest]) -> None:
+        if len(waiting) >= CHANGES_WAITING_MAX:
+            waiting[:] = [other for other in waiting if not other.answered]
+        if len(waiting) >= CHANGES_WAITING_MAX:
+            one.answer(_BUSY)
+        elif not one.answered:
+            one.hold()
+            waiting.append(one)
+
+
+def _step_of(one: WaitingRequest) -> Step | None:
+    return one.request.step if isinstance(one.request, PutRequest) else None
+
+
+def _ticket_of(one: WaitingRequest) -> int:
+    step = _step_of(one)
+    return 0 if step is None else step.ticket

@@ -1,0 +1,38 @@
+"""Gives a transaction this node's own copy of a key, without asking other replicas.
+
+Such a *guess* may be outdated, or a proposal that is never decided. That is safe, because a commit succeeds only if
+every key has the version that the transaction has seen, and a version belongs to one value.
+"""
+
+from __future__ import annotations
+
+from quorate.base.errors import Overloaded, StorageError
+from quorate.base.keyspace import key_hash, storage_key
+from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.versions.record_types import NO_BALLOT, KeyName
+from quorate.node.expiry.key_epochs import has_expired
+from quorate.node.store import GetResult, got
+
+
+def guess(coordinator: Coordinator, name: KeyName) -> GetResult | None:
+    """`name` has the stored bucket. None: the copy is large or probably not current, or this node has none."""
+    view, registers = coordinator.view, coordinator.storage.registers
+    bucket = view.bucket(name[0])
+    partition, placement = coordinator.place(bucket, *name)
+    if not (view.serves and bucket.serialised and placement.coordinates) or coordinator.fence.reason:
+        return None
+    key = storage_key(partition, *name)
+    if key in registers.syncing or registers.doubts(key):
+        return None
+    try:
+        held = registers.held(key)
+    except (StorageError, Overloaded):
+        return None
+    register, now_ms = held.register, coordinator.ports.clock.wall_ms()
+    if register is not None:
+        intent = None if register.pending is None else register.pending.intent
+        will_change = (intent is not None and bool(intent.write)) or has_expired(register, now_ms)
+        if will_change or register.ballot == NO_BALLOT or len(held.body) > CLIENT_UNCOUNTED_BYTES:
+            return None
+    return got(register, key_hash(key), now_ms)

@@ -1,0 +1,79 @@
+"""This node's notes of the buckets in which it has stored a trace of a transaction (`node.transactions.traces`).
+
+A note is written in the same batch as its first record, and stays until its bucket generation is dropped. So it
+outlives tombstones, and `quorate force` needs no scan.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from quorate.base.keyspace import bucket_generation_of
+from quorate.base.ports import Engine, Space
+from quorate.dynamo.ring.view import ClusterView
+from quorate.node.transactions.traces import TRACED_BUCKETS_MAX, Traces
+from quorate.storage.commit_queue import CommitQueue
+from quorate.storage.documents import opened, sealed
+
+TRACES_KEY: Final = b"traced buckets"
+
+
+class TracedBuckets:
+    """Stores one node's notes."""
+
+    def __init__(self, engine: Engine, commits: CommitQueue, view: ClusterView) -> None:
+        """Raises `StorageError`."""
+        self._commits = commits
+        self._view = view
+        stored = engine.get(Space.META, TRACES_KEY)
+        found = Traces() if stored is None else Traces({}, view.version + 1)  # If it is damaged.
+        if stored is not None and (document := opened(stored)) is not None:
+            found = msgspec.msgpack.decode(document, type=Traces)
+        self._buckets, self._all_before = found.buckets, found.all_before
+        self.on_ring()
+
+    def traces(self) -> Traces:
+        is_dropped = self._view.bucket_generations.is_dropped
+        return Traces({one: trace for one, trace in self._buckets.items() if not is_dropped(one)}, self._all_before)
+
+    def may_have(self, bucket: bytes) -> bool:
+        """May this stored bucket have had transactions, if it has `conflicts=none`?"""
+        noted = bucket in self._buckets or bucket_generation_of(bucket) < self._all_before
+        return noted and not self._view.bucket_generations.is_dropped(bucket)
+
+    def may_have_any(self) -> bool:
+        return bool(self.traces().buckets or self._all_before)
+
+    def note(self, key: bytes, trace: int) -> None:
+        """A record with this trace is stored under `key`."""
+        bucket = key[3 : 3 + key[2]]
+        known = self._buckets.get(bucket, 0)
+        if trace & ~known and bucket_generation_of(bucket) >= self._all_before:
+            self._buckets[bucket] = known | trace
+            self._save()
+
+    def note_all_before(self, id: int) -> None:
+        """Every bucket generation with a lower id may have any trace."""
+        if id > self._all_before:
+            self._all_before = id
+            self._save()
+
+    def on_ring(self) -> None:
+        """Note the buckets whose transactions left no traces before a migration. The ring names them."""
+        migration = self._view.metadata.migration
+        if migration is msgspec.UNSET:
+            return
+        before = self.traces()
+        self._buckets = {**self._buckets, **migration.untraced.buckets}
+        self._all_before = max(self._all_before, migration.untraced.all_before)
+        if self.traces() != before:
+            self._save()
+
+    def _save(self) -> None:
+        self._buckets = self.traces().buckets
+        if len(self._buckets) > TRACED_BUCKETS_MAX:
+            self._buckets, self._all_before = {}, self._view.version + 1
+        self._commits.put_meta(TRACES_KEY, sealed(msgspec.msgpack.encode(Traces(self._buckets, self._all_before))))
+        self._commits.wait(False, lambda argument, durable: None, None)

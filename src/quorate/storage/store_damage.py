@@ -1,0 +1,23 @@
+"""What a node knows about damage to its store's files (`server.directory.healing`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from quorate.base.errors import DamagedRecord
+
+
+class StoreDamage:
+    """Empty in a healthy node."""
+
+    def __init__(self) -> None:
+        self.notice = ""
+        """For operators: what is damaged, and what happens next."""
+        self.lost_ranges: list[tuple[bytes, bytes]] = []
+        """Storage keys with start ≤ key < end may have been lost."""
+        self.has_other_replicas: Callable[[bytes], bool] = lambda key: True
+
+    def check_absent(self, key: bytes) -> None:
+        """Raise `DamagedRecord` if an absent key may be lost. Replicated keys need no check: they are refilled."""
+        if any(start <= key < end for start, end in self.lost_ranges) and not self.has_other_replicas(key):
+            raise DamagedRecord("the key may have been in a damaged file, and it has no other replica")

@@ -1,0 +1,26 @@
+"""The loops that stand in for methods of `bytes` agree with them."""
+
+from __future__ import annotations
+
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from quorate.base.byte_scans import DIGITS_MAX, decimal_in, index_of
+from tests.sampling import examples
+
+TEXTS = st.text("0123456789/:@-", max_size=22).map(str.encode)
+
+
+@examples(30)
+@given(TEXTS, st.integers(0, 30))
+def test_a_byte_is_found_within_the_limit(text: bytes, limit: int) -> None:
+    assert index_of(text, ord(":"), limit) == text.find(b":", 0, limit)
+
+
+@examples(30)
+@given(TEXTS)
+@example(b"9" * DIGITS_MAX)
+@example(b"9" * (DIGITS_MAX + 1))
+def test_only_digits_that_fit_are_a_number(text: bytes) -> None:
+    expected = int(text) if text.isdigit() and len(text) <= DIGITS_MAX else -1
+    assert decimal_in(b"1" + text + b"1", 1, 1 + len(text)) == expected

@@ -1,0 +1,101 @@
+"""The feature level rises only when every member supports it, and keeps older programs away from then on."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from quorate.base.errors import PeerError, StartupError
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.cli.inspection.problems import problems_of
+from quorate.dynamo.ring.metadata import of_another_cluster, of_value, to_value
+from quorate.node.store import Admin, Failure, MembershipChange
+from quorate.server.cluster.cluster_file import read_cluster_file, write_cluster_file
+from quorate.server.directory.data_directory import DataDirectory, Identity
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.server.cluster_files import cluster_of
+
+
+def raised(cluster, node=1):
+    result = cluster.call(cluster.nodes[node].raise_feature_level)
+    cluster.world.run(50)
+    return result
+
+
+def levels(cluster):
+    return {node.view.metadata.level for node in cluster.nodes.values()}
+
+
+def run_the_previous_release(node):
+    """Have `node` report as Quorate 0.10 does."""
+    report = node.inspection.report
+    node.inspection.report = lambda: {**report(), "feature_level_max": FEATURE_LEVEL_MIN}
+
+
+def suggests_raising(cluster):
+    return any("`quorate level raise`" in line for line in problems_of(cluster.call(cluster.nodes[1].status).document))
+
+
+def test_all_members_use_the_raised_level_and_keep_it():
+    cluster = MembershipCluster(4, level=FEATURE_LEVEL_MIN)
+    assert levels(cluster) == {FEATURE_LEVEL_MIN} and suggests_raising(cluster)
+    assert raised(cluster).document["feature_level"] == FEATURE_LEVEL_MAX
+    assert levels(cluster) == {FEATURE_LEVEL_MAX} and not suggests_raising(cluster)
+    version = cluster.ring_now().version
+    assert isinstance(raised(cluster, node=2), Admin) and cluster.ring_now().version == version
+
+    cluster.begin(1, MembershipChange("leave", "n4"))
+    cluster.run_until(lambda: 4 not in cluster.nodes[1].view.names, "n4 has left")
+    cluster.kill(3)
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].force(["n3"], reply)), Admin)
+    assert cluster.nodes[1].view.metadata.level == FEATURE_LEVEL_MAX
+
+
+def test_a_member_with_an_older_program_holds_the_level():
+    cluster = MembershipCluster(level=FEATURE_LEVEL_MIN)
+    run_the_previous_release(cluster.nodes[3])
+    refused = raised(cluster)
+    assert isinstance(refused, Failure) and refused.kind == "caller" and "n3" in refused.message
+    assert levels(cluster) == {FEATURE_LEVEL_MIN} and not suggests_raising(cluster)
+    shown = cluster.call(cluster.nodes[2].feature_level).document
+    assert shown["supported"] == {"n1": FEATURE_LEVEL_MAX, "n2": FEATURE_LEVEL_MAX, "n3": FEATURE_LEVEL_MIN}
+
+
+def test_a_member_that_is_down_holds_the_level():
+    """It may come back with an older program."""
+    cluster = MembershipCluster(level=FEATURE_LEVEL_MIN)
+    cluster.kill(3)
+    refused = raised(cluster)
+    assert isinstance(refused, Failure) and refused.kind == "unavailable" and "n3" in refused.message
+    assert levels(cluster) == {FEATURE_LEVEL_MIN}
+
+
+def test_the_level_stays_while_members_change():
+    cluster = MembershipCluster(4, level=FEATURE_LEVEL_MIN)
+    cluster.begin(1, MembershipChange("leave", "n4"))
+    assert isinstance(raised(cluster), Failure) and levels(cluster) == {FEATURE_LEVEL_MIN}
+
+
+def test_new_and_detached_clusters_have_the_highest_level(tmp_path: Path):
+    write_cluster_file(tmp_path / "cluster.json", cluster_of(3))
+    ring = read_cluster_file(tmp_path / "cluster.json").founding()
+    assert of_value(ring).level == of_value(of_another_cluster(ring, "d" * 32, {})).level == FEATURE_LEVEL_MAX
+
+
+def test_a_ring_of_a_newer_version_is_refused():
+    newer = of_value(cluster_of(3).founding()).at_level(FEATURE_LEVEL_MAX + 1)
+    with pytest.raises(PeerError, match="newer version"):
+        of_value(to_value(newer, 0))
+
+
+def test_a_directory_keeps_its_highest_level_and_refuses_older_programs(tmp_path: Path):
+    directory = DataDirectory.open(tmp_path / "n1")
+    directory.claim(Identity("c" * 32, "a" * 32, "n1", 1, "rocksdb"))
+    directory.require_level(FEATURE_LEVEL_MAX)
+    directory.require_level(FEATURE_LEVEL_MIN)
+    assert directory.identity().feature_level == FEATURE_LEVEL_MAX
+    directory.require_level(FEATURE_LEVEL_MAX + 1)
+    with pytest.raises(StartupError, match="newer version"):
+        directory.identity()
+    directory.close()

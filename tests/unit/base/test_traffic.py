@@ -1,0 +1,46 @@
+"""Sampling of requests: hot keys are found, and the cost is bounded."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.base.traffic import GROWN_MAX, LARGE_PUT_BYTES, PERIODS, SAMPLES_WANTED, Traffic
+
+REQUESTS = 50_000
+
+
+def period(traffic: Traffic, number: int, hot_every: int) -> int:
+    """Five seconds of requests; returns how many were sampled."""
+    samples = 0
+    for request in range(REQUESTS):
+        traffic.countdown -= 1
+        if traffic.countdown <= 0:
+            samples += 1
+            traffic.sample(b"b", b"%d" % (request + number * REQUESTS) if request % hot_every else b"hot", False)
+    traffic.end_period(5_000.0 * (number + 1))
+    return samples
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("hot_every", [2, 10, 25])
+def test_a_key_in_a_fixed_pattern_is_found_with_few_samples(hot_every: int) -> None:
+    traffic = Traffic(0.0)
+    samples = [period(traffic, number, hot_every) for number in range(4)]
+    assert max(samples[1:]) < 2 * SAMPLES_WANTED
+    assert traffic.hottest(20_000.0)[0] == (b"b", b"hot", pytest.approx(REQUESTS / 5 / hot_every, rel=0.35), 0)
+
+
+def test_a_key_that_is_no_longer_used_is_forgotten() -> None:
+    traffic = Traffic(0.0)
+    period(traffic, 0, 2)
+    for number in range(PERIODS):
+        traffic.end_period(10_000.0 + number)
+    assert traffic.hottest(80_000.0) == []
+
+
+def test_small_changes_leave_room_for_large_puts() -> None:
+    traffic = Traffic(0.0)
+    for number in range(5 * GROWN_MAX):
+        traffic.note_write(0, b"b", b"%d" % number, 1, True)
+    traffic.note_write(0, b"b", b"large", LARGE_PUT_BYTES, False)
+    assert len(traffic.grown) == GROWN_MAX + 1

@@ -1,0 +1,489 @@
+"""Outcomes are true: an acknowledged removal stays done, and a repeated write is never applied twice."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+import pytest
+
+from quorate.base.limits import GRACE_DEFAULT_MS, REGISTER_OPERATIONS_MAX
+from quorate.client.wire.protocol import Command, Safety
+from quorate.node.crdt.changes import ADD, IF_ABSENT, IF_PRESENT, Change
+from quorate.node.crdt.elements import COUNTER
+from quorate.node.messages import FarWrite, HintedWrite, Write
+from quorate.node.retries.recent_operations import GENERATION_ENTRIES_MAX
+from quorate.node.store import FIRST_ATTEMPT, Failure, PutRequest, PutResult
+from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect
+from tests.unit.outcome_cluster import KEY, KINDS, WRITABLE, OutcomeCluster, kind_of
+from tests.unit.resp_session import command
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("conflicts", WRITABLE)
+@pytest.mark.parametrize(
+    ("write", "removals"),
+    [
+        ("SET b:k v", ["DEL b:k", "KV.DEL b:k", "GETDEL b:k", "UNLINK b:k", "EXPIRE b:k -1", "PEXPIRE b:k 5"]),
+        ("INCR b:k", ["DEL b:k", "KV.DEL b:k", "PEXPIREAT b:k 1", "GETEX b:k PX 5"]),
+        ("SADD b:k m", ["SREM b:k m", "SPOP b:k", "DEL b:k", "PEXPIRE b:k 5"]),
+        ("HSET b:k f v", ["HDEL b:k f", "KV.DEL b:k"]),
+        ("ZADD b:k 1 m", ["ZREM b:k m", "ZPOPMIN b:k", "ZREMRANGEBYSCORE b:k 0 5"]),
+    ],
+)
+def test_fallbacks_accept_writes_and_refuse_removals(conflicts: str, write: str, removals: list[str]) -> None:
+    cluster = OutcomeCluster(5, conflicts)
+    fallback = cluster.others[0]
+    cluster.do(fallback, write)
+    cluster.stop(*cluster.replicas)
+    assert not isinstance(cluster.do(fallback, write.replace(" 1 ", " 2 ")), Exception) or write.startswith("SADD")
+    for removal in removals:
+        assert str(cluster.do(fallback, removal)).startswith("UNAVAILABLE"), removal
+    cluster.resume(*cluster.replicas)
+    assert cluster.do(fallback, "EXISTS b:k") == 1
+    assert cluster.do(fallback, "TTL b:k") == -1
+
+
+@pytest.mark.parametrize("conflicts", WRITABLE)
+def test_fallbacks_accept_a_delete_whose_context_covers_the_value(conflicts: str) -> None:
+    cluster = OutcomeCluster(5, conflicts)
+    fallback = cluster.others[0]
+    cluster.put(fallback, KEY, b"v")
+    context = cluster.context(fallback)
+    cluster.stop(*cluster.replicas)
+    assert kind_of(cluster.delete(fallback, KEY, context)) == "done"
+    cluster.resume(*cluster.replicas)
+    assert cluster.values(fallback, KEY) == []
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("conflicts", WRITABLE)
+def test_fallbacks_refuse_a_delete_whose_context_covers_only_their_own_write(conflicts: str) -> None:
+    cluster = OutcomeCluster(5, conflicts)
+    fallback = cluster.others[0]
+    cluster.put(fallback, KEY, b"v")
+    cluster.stop(*cluster.replicas)
+    assert kind_of(cluster.put(fallback, KEY, b"w")) == "done"
+    assert kind_of(cluster.delete(fallback, KEY, cluster.context(fallback))) == "unavailable"
+
+
+@pytest.mark.extended
+def test_a_replica_that_has_lost_its_disk_does_not_count_for_a_delete() -> None:
+    cluster = OutcomeCluster(7, "siblings")
+    emptied = cluster.replicas[0]
+    cluster.put(emptied, KEY, b"v")
+    cluster.stop(*cluster.replicas)
+    cluster.wipe(emptied)
+    cluster.resume(emptied)
+    for node in (emptied, cluster.others[0]):
+        assert kind_of(cluster.delete(node, KEY, None)) == "unavailable"
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("conflicts", KINDS)
+@pytest.mark.parametrize("writes", [1, 17, REGISTER_OPERATIONS_MAX, 150])
+@pytest.mark.parametrize("delete", [False, True])
+@pytest.mark.parametrize("restart", [False, True])
+def test_a_repeat_is_not_applied_again(conflicts: str, writes: int, delete: bool, restart: bool) -> None:
+    cluster = OutcomeCluster(3, conflicts)
+    value = b"" if delete else b"first"
+    cluster.put(1, KEY, b"before")
+    cluster.put(1, KEY, value, operation=7, delete=delete)
+    cluster.overwrite(writes)
+    if restart:
+        cluster.stop(1, 2, 3)
+        cluster.resume(1, 2, 3)
+    for node in (1, 2, 3):
+        result = cluster.put(node, KEY, value, operation=7, delete=delete, repeated=True)
+        assert kind_of(result) in ("done", "unknown")
+        assert cluster.values(node, KEY) == [b"later"]
+
+
+@pytest.mark.parametrize("condition", [IF_ABSENT, IF_PRESENT])
+def test_a_forgotten_conditional_write_is_unknown(condition: int) -> None:
+    cluster = OutcomeCluster(3, "none")
+    if condition == IF_PRESENT:
+        cluster.put(1, KEY, b"before")
+    cluster.put(1, KEY, b"first", operation=7, condition=condition)
+    cluster.overwrite(REGISTER_OPERATIONS_MAX)
+    assert kind_of(cluster.put(1, KEY, b"first", operation=7, condition=condition, repeated=True)) == "unknown"
+    assert cluster.values(1, KEY) == [b"later"]
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("conflicts", KINDS)
+@pytest.mark.parametrize("writes", [1, 100])
+def test_a_repeat_that_is_not_marked_is_recognised(conflicts: str, writes: int) -> None:
+    cluster = OutcomeCluster(3, conflicts)
+    cluster.put(1, KEY, b"first", operation=7)
+    cluster.overwrite(writes)
+    assert kind_of(cluster.put(2, KEY, b"first", operation=7)) in ("done", "unknown")
+    assert cluster.values(1, KEY) == [b"later"]
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_a_replica_that_missed_the_first_attempt_does_not_apply_the_repeat(conflicts: str) -> None:
+    cluster = OutcomeCluster(3, conflicts)
+    first, second, third = cluster.replicas
+    cluster.stop(third)
+    cluster.put(first, KEY, b"first", operation=7)
+    cluster.overwrite(100)
+    cluster.stop(first)
+    cluster.resume(third)
+    assert kind_of(cluster.put(third, KEY, b"first", operation=7, repeated=True)) in ("done", "unknown")
+    assert cluster.values(second, KEY) == [b"later"]
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_a_first_attempt_that_is_marked_as_a_repeat_succeeds_on_a_busy_key(conflicts: str) -> None:
+    cluster = OutcomeCluster(3, conflicts)
+    first, second, _ = cluster.replicas
+    cluster.overwrite(150)
+    cluster.stop(first)
+    assert kind_of(cluster.put(second, KEY, b"new", operation=7, repeated=True)) == "done"
+    assert cluster.values(second, KEY) == [b"new"]
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("conflicts", KINDS)
+@pytest.mark.parametrize(
+    ("age_ms", "outcome"), [(FIRST_ATTEMPT, "done"), (20, "done"), (30_000, "unknown"), (GRACE_DEFAULT_MS, "unknown")]
+)
+def test_the_age_of_a_repeat_decides_when_memory_is_short(conflicts: str, age_ms: int, outcome: str) -> None:
+    cluster = OutcomeCluster(3, conflicts)
+    cluster.overwrite(100)
+    recent = cluster.nodes[cluster.replicas[0]].storage.records.recent
+    for operation in range(2 * GENERATION_ENTRIES_MAX):
+        recent.note(b"another key", operation, b"", False)
+    cluster.world.run(100)
+    result = cluster.put(cluster.replicas[0], KEY, b"new", operation=7, repeated=True, age_ms=age_ms)
+    assert kind_of(result) == outcome
+    assert cluster.values(1, KEY) == [b"new" if outcome == "done" else b"later"]
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_a_repeat_does_not_bring_back_a_key_whose_tombstone_was_collected(conflicts: str) -> None:
+    cluster = OutcomeCluster(3, conflicts, options=OPTIONS)
+    cluster.put(1, KEY, b"first", operation=7)
+    cluster.overwrite(1)
+    cluster.delete(1, KEY, None)
+    cluster.world.run(100)
+    cluster.wait(GRACE_HOURS + 1)
+    collect(cluster)
+    assert cluster.bodies(KEY) == [None] * 3
+    assert kind_of(cluster.put(1, KEY, b"first", operation=7, repeated=True)) == "unknown"
+    assert cluster.values(1, KEY) == []
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(("waited_ms", "outcome"), [(50, "done"), (30_000, "unknown"), (10**9, "unknown")])
+@pytest.mark.parametrize("delete", [False, True])
+def test_the_python_client_states_the_age_of_a_repeat(waited_ms: int, outcome: str, delete: bool) -> None:
+    cluster = OutcomeCluster(3, "siblings")
+    cluster.overwrite(2)
+    cluster.stop(1, 2, 3)
+    cluster.resume(1, 2, 3)
+    head = command("KV.DEL", "b:k", "OP", 7) if delete else command("KV.PUT", "b:k", "v", "OP", 7)
+    write = Command("write", b"*%d%b" % (int(head[1:2]) + 2, head[2:]), bytes, Safety.REPLAYABLE, dated=True)
+    write.payload(1_000, 5.0)
+    write.may_be_done = True
+    words = write.payload(1_000, 5.0 + waited_ms).split(b"\r\n")[2::2]
+    reply = cluster.do(1, b" ".join(words).decode())
+    assert str(reply).startswith("UNKNOWN") == (outcome == "unknown")
+    assert (cluster.values(1, KEY) == [b"later"]) == (outcome == "unknown")
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "PEXPIRE b:k 5"])
+def test_a_region_without_its_replicas_refuses_removals_or_has_them_done_elsewhere(removal: str) -> None:
+    cluster = OutcomeCluster(10, "siblings", regions=("eu", "us"))
+    placement = cluster.nodes[1].coordinator.place(cluster.nodes[1].view.bucket(b"b"), b"b", KEY)[1]
+    fallback = placement.fallbacks[0]
+    cluster.do(fallback, "SET b:k v")
+    cluster.stop(*placement.replicas)
+    assert cluster.do(fallback, "SET b:k w") == b"OK"
+    refused = str(cluster.do(fallback, removal)).startswith("UNAVAILABLE")
+    cluster.resume(*placement.replicas)
+    assert [cluster.do(node, "EXISTS b:k") for node in (1, 2)] == [int(refused)] * 2
+
+
+@pytest.mark.parametrize(
+    ("write", "move"), [("SET b:{k}a v", "RENAME b:{k}a b:{k}b"), ("SADD b:{k}a m", "SMOVE b:{k}a b:{k}b m")]
+)
+def test_a_move_whose_removal_is_refused_is_not_reported_as_not_done(write: str, move: str) -> None:
+    cluster = OutcomeCluster(5, "siblings")
+    replicas, (fallback, _) = cluster.preference_list(b"{k}a")
+    cluster.stop(*replicas)
+    cluster.do(fallback, write)
+    reply = str(cluster.do(fallback, move))
+    cluster.resume(*replicas)
+    assert cluster.do(fallback, "EXISTS b:{k}a") == 1
+    assert reply.startswith("UNKNOWN" if cluster.do(fallback, "EXISTS b:{k}b") else "UNAVAILABLE")
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("conflicts", WRITABLE)
+@pytest.mark.parametrize(
+    ("write", "removal"),
+    [
+        ("SET b:k v", "DEL b:k"),
+        ("SET b:k v", "KV.DEL b:k"),
+        ("SET b:k v", "PEXPIRE b:k 5"),
+        ("HSET b:k f v", "HDEL b:k f"),
+        ("INCR b:k", "GETDEL b:k"),
+    ],
+)
+def test_one_replica_that_missed_a_write_cannot_remove_it(conflicts: str, write: str, removal: str) -> None:
+    cluster = OutcomeCluster(6, conflicts)
+    first, second, last = cluster.replicas
+    cluster.stop(last)
+    cluster.do(first, write)
+    cluster.stop(first, second, cluster.others[0])  # The fallback has the hint.
+    cluster.resume(last)
+    for node in (cluster.others[1], cluster.replicas[2]):
+        assert str(cluster.do(node, removal)).startswith("UNAVAILABLE")
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "PEXPIRE b:k 5"])
+def test_one_replica_that_holds_the_value_can_remove_it(removal: str) -> None:
+    cluster = OutcomeCluster(5, "siblings")
+    fallback = cluster.others[0]
+    cluster.do(fallback, "SET b:k v")
+    cluster.stop(*cluster.replicas[:2])
+    assert not isinstance(cluster.do(fallback, removal), Exception)
+    cluster.resume(*cluster.replicas[:2])
+    assert cluster.values(fallback, KEY) == []
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "SREM b:k m"])
+def test_a_removal_is_unknown_if_replicas_stop_answering_during_it(removal: str) -> None:
+    cluster = OutcomeCluster(5, "siblings")
+    first, second, third = cluster.replicas
+    cluster.do(first, "SADD b:k m" if "SREM" in removal else "SET b:k v")
+    cluster.world.run(100)
+    cluster.deaf = {second, third}
+    assert str(cluster.do(first, removal)).startswith(("UNKNOWN", "UNAVAILABLE"))
+
+
+def test_a_delete_needs_no_more_replicas_than_it_must() -> None:
+    cluster = OutcomeCluster(5, "siblings")
+    first, second, third = cluster.replicas
+    cluster.stop(third)
+    assert kind_of(cluster.delete(cluster.others[0], KEY, None)) == "done"
+    cluster.put(first, KEY, b"v")
+    context = cluster.context(first)
+    cluster.stop(second)
+    assert kind_of(cluster.delete(first, KEY, context)) == "done"
+    assert kind_of(cluster.put(first, KEY, b"", delete=True, w=1)) == "done"
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("conflicts", WRITABLE)
+@pytest.mark.parametrize("write", ["SET b:k new PX 5000", "SETEX b:k 5 new", "KV.PUT b:k new TTL 5"])
+def test_a_value_that_only_fallbacks_took_does_not_uncover_an_older_one(conflicts: str, write: str) -> None:
+    cluster = OutcomeCluster(5, conflicts)
+    fallback = cluster.others[0]
+    cluster.do(fallback, "SET b:k old")
+    cluster.stop(*cluster.replicas)
+    refused = str(cluster.do(fallback, write)).startswith("UNAVAILABLE")
+    assert refused == (conflicts == "siblings")
+    cluster.resume(*cluster.replicas)
+    assert cluster.do(fallback, "GET b:k") == (b"old" if refused else None)
+
+
+def test_one_replica_is_enough_for_a_put_with_a_lifetime() -> None:
+    cluster = OutcomeCluster(5, "siblings")
+    cluster.stop(*cluster.replicas[:2])
+    assert cluster.do(cluster.others[0], "SET b:k v EX 5") == b"OK"
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("conflicts", WRITABLE)
+@pytest.mark.parametrize("at_replica", [False, True])
+def test_a_repeat_that_is_cut_off_from_its_first_attempt_is_unknown(conflicts: str, at_replica: bool) -> None:
+    cluster = OutcomeCluster(6, conflicts)
+    first, second, last = cluster.replicas
+    cluster.stop(last)
+    cluster.put(first, KEY, b"first", operation=7)
+    cluster.overwrite(2)
+    away = [first, second, cluster.others[0]]
+    cluster.stop(*away)
+    if at_replica:
+        cluster.resume(last)
+    node = cluster.others[1]
+    assert kind_of(cluster.put(node, KEY, b"first", operation=7, repeated=True, age_ms=20_000)) == "unknown"
+    cluster.resume(*away, *([] if at_replica else [last]))
+    assert cluster.values(node, KEY) == [b"later"]
+
+
+def test_fallbacks_recognise_a_repeat_of_a_write_that_they_hold() -> None:
+    cluster = OutcomeCluster(5, "siblings")
+    cluster.stop(*cluster.replicas)
+    for more in ({}, {"repeated": True, "age_ms": 100}):
+        assert kind_of(cluster.put(cluster.others[0], KEY, b"v", operation=7, **more)) == "done"
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("conflicts", WRITABLE)
+def test_a_repeat_in_a_region_that_is_cut_off_is_unknown(conflicts: str) -> None:
+    cluster = OutcomeCluster(6, conflicts, regions=("eu", "us"))
+    region_of = cluster.nodes[1].view.region_of
+    here = [node for node in cluster.nodes if region_of[node] == region_of[1]]
+    there = [node for node in cluster.nodes if node not in here]
+    cluster.stop(*there)
+    cluster.put(1, KEY, b"first", operation=7)
+    cluster.put(1, KEY, b"later")
+    cluster.stop(*here)
+    cluster.resume(*there)
+    assert kind_of(cluster.put(there[0], KEY, b"first", operation=7, repeated=True, age_ms=20_000)) == "unknown"
+    cluster.resume(*here)
+    assert cluster.values(there[0], KEY) == [b"later"]
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_a_repeat_without_an_age_may_have_any_age(conflicts: str) -> None:
+    cluster = OutcomeCluster(3, conflicts, options=OPTIONS)
+    cluster.put(1, KEY, b"first", operation=7)
+    cluster.overwrite(REGISTER_OPERATIONS_MAX)
+    cluster.stop(1, 2, 3)
+    cluster.wait(1)
+    cluster.resume(1, 2, 3)
+    assert kind_of(cluster.put(1, KEY, b"first", operation=7, repeated=True)) == "unknown"
+    assert cluster.values(1, KEY) == [b"later"]
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_the_importer_of_the_second_release_can_replace_an_old_key(conflicts: str) -> None:
+    cluster = OutcomeCluster(3, conflicts, options=OPTIONS)
+    cluster.overwrite(REGISTER_OPERATIONS_MAX + 1)
+    cluster.stop(1, 2, 3)
+    cluster.wait(1)
+    cluster.resume(1, 2, 3)
+    assert not isinstance(cluster.do(1, "KV.PUT b:k row OP 7 TIMEOUT 4500@5:2"), Exception)
+    assert cluster.values(1, KEY) == [b"row"]
+
+
+@pytest.mark.parametrize("mark", ["900@5:1004", "900@5:2"])
+def test_fallbacks_accept_a_retry_within_the_call_of_either_client(mark: str) -> None:
+    cluster = OutcomeCluster(5, "siblings")
+    cluster.stop(*cluster.replicas)
+    assert not isinstance(cluster.do(cluster.others[0], f"KV.PUT b:k v OP 7 TIMEOUT {mark}"), Exception)
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("conflicts", WRITABLE)
+@pytest.mark.parametrize("reachable", [0, 1, 2])
+def test_a_write_with_an_id_succeeds_before_anyone_has_noticed_a_partition(conflicts: str, reachable: int) -> None:
+    cluster = OutcomeCluster(5, conflicts)
+    cluster.deaf = set(cluster.replicas) - {cluster.replicas[reachable]}
+    assert not isinstance(cluster.do(cluster.others[0], "KV.PUT b:k v W 2 OP 7"), Exception)
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("conflicts", WRITABLE)
+@pytest.mark.parametrize("answers", [False, True])
+def test_a_repeat_in_a_region_that_lags_does_not_undo_a_later_write(conflicts: str, answers: bool) -> None:
+    cluster = OutcomeCluster(6, conflicts, regions=("eu", "us"), options=OPTIONS)
+    region_of = cluster.nodes[1].view.region_of
+    there = [node for node in cluster.nodes if region_of[node] != region_of[1]]
+    cluster.lost = (FarWrite, Write, HintedWrite), there
+    cluster.put(1, KEY, b"first", operation=7)
+    cluster.put(1, KEY, b"later")
+    cluster.deaf = set() if answers else cluster.nodes.keys() - there
+    result = cluster.put(there[0], KEY, b"first", operation=7, repeated=True, age_ms=20_000)
+    assert kind_of(result) in ("done", "unknown")
+    cluster.deaf, cluster.lost = set(), ((), [])
+    cluster.world.run(20_000)
+    assert cluster.values(1, KEY) == [b"later"]
+
+
+def with_late_attempt(conflicts: str, later: bytes | None, **more: Any) -> OutcomeCluster:
+    """A node with a fast clock has died with the first attempt at a put. The retry was done, and then replaced."""
+    cluster = OutcomeCluster(3, conflicts, **more)
+    fast, second, third = cluster.replicas
+    cluster.ports[fast].skew_ms = 30_000
+    cluster.deaf = {second, third}
+    cluster.nodes[fast].put(PutRequest(b"b", KEY, b"old", operation=7), lambda result: None)
+    cluster.world.run(5)
+    cluster.kill(fast)
+    cluster.deaf = set()
+    assert isinstance(cluster.put(second, KEY, b"old", operation=7, repeated=True, age_ms=5), PutResult)
+    assert isinstance(cluster.put(third, KEY, later or b"", delete=later is None), PutResult)
+    cluster.resume(fast)
+    cluster.get(fast, KEY, r=3)
+    cluster.world.run(100)
+    return cluster
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("later", [b"new", None])
+@pytest.mark.parametrize(("conflicts", "becomes"), [("lww", "none"), ("lww", "siblings"), ("siblings", "lww")])
+def test_the_first_attempt_of_a_fast_clock_does_not_undo_a_later_write(
+    conflicts: str, becomes: str, later: bytes | None
+) -> None:
+    cluster = with_late_attempt(conflicts, later)
+    assert [cluster.values(node, KEY, r=3) for node in cluster.nodes] == [[later] if later else []] * 3
+    cluster.nodes[1].set_bucket(b"b", {"conflicts": becomes}, lambda result: None)
+    cluster.run_until(lambda: cluster.bucket_view().properties.conflicts == becomes, "the bucket is converted")
+    cluster.until_steady()
+    assert cluster.do(2, "GET b:k") == later
+    assert cluster.do(3, "APPEND b:k !") == len(later or b"") + 1
+    assert cluster.values(1, KEY) == [(later or b"") + b"!"]
+
+
+def test_a_late_attempt_is_collected_with_the_delete_that_ended_it() -> None:
+    cluster = with_late_attempt("lww", None, options=OPTIONS)
+    cluster.wait(GRACE_HOURS + 1)
+    collect(cluster)
+    assert cluster.bodies(KEY) == [None] * 3
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("write", ["INCR b:k", "SADD b:k a", "HSET b:k a 1"])
+def test_a_write_that_only_its_dead_coordinator_holds_is_unknown_and_counts_once(write: str) -> None:
+    """The client's node must not repeat it: the first attempt takes effect when the coordinator returns."""
+    cluster = OutcomeCluster(3, "siblings")
+    first, second, third = cluster.replicas
+    cluster.lost = (Write,), [second, third]
+    cluster.world.at(20, lambda: cluster.kill(first))
+    assert str(cluster.do(second, write)).startswith("UNKNOWN")
+    cluster.lost = (), []
+    assert cluster.do(second, "EXISTS b:k") == 0
+    cluster.resume(first)
+    cluster.get(first, KEY, r=3)
+    assert cluster.do(second, write) == (2 if write.startswith("INCR") else 0)
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("after_ms", [10, 11, 12, 13])
+def test_a_coordinator_that_stops_in_order_leaves_no_write_unknown(after_ms: int) -> None:
+    cluster = OutcomeCluster(4, "siblings")
+    first, second, _ = cluster.replicas
+    replies: list[PutResult | Failure] = []
+    increment = PutRequest(b"b", KEY, changes=(Change(ADD, COUNTER, 1),))
+    for at_ms in range(40):
+        for node in (second, cluster.others[0]):
+            cluster.world.at(at_ms, partial(cluster.nodes[node].put, increment, replies.append))
+    cluster.world.run(after_ms)
+    cluster.nodes[first].announce_stop(lambda _: cluster.world.at(2, lambda: cluster.kill(first)))
+    cluster.world.run(100)
+    assert not cluster.ports[first].alive and list(map(kind_of, replies)) == ["done"] * 80
+    cluster.resume(first)
+    assert cluster.nodes[second].connected(first) and cluster.do(first, "GET b:k") == b"80"
+
+
+def test_a_repeat_that_no_region_has_seen_is_applied() -> None:
+    cluster = OutcomeCluster(6, "siblings", regions=("eu", "us"))
+    assert kind_of(cluster.put(1, KEY, b"first", operation=7, repeated=True, age_ms=20_000)) == "done"
+    assert cluster.values(1, KEY) == [b"first"]

@@ -1,0 +1,242 @@
+"""Joins and restores move blocks of records, and keep what single writes guarantee."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+import pytest
+
+from quorate.base.errors import DamagedBlock, PeerError, StorageError
+from quorate.base.limits import BLOCK_RECORDS_MAX, BLOCKS_WAITING_MAX, EXCHANGE_KEYS_MAX, EXCHANGE_RECORDS_MAX
+from quorate.base.ports import Space
+from quorate.base.ranges import STORAGE_KEY_BYTES_MAX
+from quorate.dynamo.repair.exchange import FILL_SETTLE_PARTITIONS_MIN, SETTLE_MS
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.dynamo.versions.record import decode_record, encode_record
+from quorate.net.codec import encode_messages, weigh
+from quorate.node.messages import (
+    BlockReply,
+    FillKeys,
+    LeafKeysReply,
+    Message,
+    Read,
+    Status,
+    TreeRoots,
+    Write,
+    WriteBlock,
+)
+from quorate.node.store import Admin, Failure, MembershipChange
+from tests.unit.bucket_commands import restore
+from tests.unit.exchange_cluster import damage, held, plant, record_of, sent, stored_key
+from tests.unit.filling_cluster import come_back_empty, until_filled
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.small_cluster import SmallCluster
+from tests.unit.tree_twin import differing, digests_in
+
+KEYS = [b"k%d" % number for number in range(700)]
+BODY = encode_record(record_of(b"v"))
+
+
+def joining(kind: type[MembershipCluster] = MembershipCluster, **more: Any) -> MembershipCluster:
+    """Node 3 is about to replace node 2, which holds all `KEYS`."""
+    cluster = kind(2, partitions=2, defaults=BucketProperties(n=2, r=1, w=2), **more)
+    for key in KEYS:
+        for number in (1, 2):
+            plant(cluster, number, key, record_of(b"v"))
+    cluster.wait_to_join(3)
+    cluster.begin(1, MembershipChange("replace", "n2", by="n3"))
+    return cluster
+
+
+def trees_are_exact(cluster: SmallCluster, number: int) -> bool:
+    cluster.nodes[number].storage.commits.flush()
+    return not differing(cluster.nodes[number], digests_in(cluster.engines[number]))
+
+
+def send_block(cluster: SmallCluster, block: list[tuple[bytes, bytes]], remaining_ms: int = 1_000) -> None:
+    node = cluster.nodes[1]
+    node.on_message(2, WriteBlock(7, remaining_ms, node.view.version, msgspec.msgpack.encode(block)), 0.0)
+
+
+def reply_to(cluster: SmallCluster) -> Any:
+    cluster.world.run(20)
+    (reply,) = sent(cluster, BlockReply)
+    return reply
+
+
+@pytest.mark.extended
+def test_a_new_member_gets_blocks() -> None:
+    cluster = joining()
+    cluster.until_steady()
+    assert held(cluster, 3) == held(cluster, 1) and len(held(cluster, 3)) == len(KEYS)
+    assert trees_are_exact(cluster, 3)
+    assert max(len(reply.records) for reply in sent(cluster, LeafKeysReply)) == BLOCK_RECORDS_MAX
+    assert sent(cluster, FillKeys)
+
+
+@pytest.mark.extended
+def test_other_replicas_leave_it_to_a_new_member_to_fetch_its_records() -> None:
+    class Slow(MembershipCluster):
+        def transmit(self, sender: int, target: int, message: Message) -> None:
+            if not isinstance(message, FillKeys):
+                super().transmit(sender, target, message)
+
+    cluster = joining(kind=Slow, anti_entropy=True)
+    cluster.world.run(30_000)
+    assert any(target == 3 and isinstance(message, TreeRoots) for _, target, message in cluster.sent)
+    assert not held(cluster, 3)
+
+
+def test_a_new_region_gets_blocks() -> None:
+    cluster = MembershipCluster(1, partitions=2, regions=("eu",), defaults=BucketProperties(n=1, r=1, w=1))
+    for key in KEYS:
+        plant(cluster, 1, key, record_of(b"v"))
+    cluster.wait_to_join(2, region="us")
+    cluster.begin(1, MembershipChange("join", "n2"))
+    cluster.until_steady()
+    assert held(cluster, 2) == held(cluster, 1)
+    assert max(len(reply.records) for reply in sent(cluster, LeafKeysReply)) == BLOCK_RECORDS_MAX
+
+
+@pytest.mark.extended
+def test_an_empty_disk_is_refilled_in_blocks_without_waiting_for_writes_to_settle() -> None:
+    cluster = SmallCluster(partitions=FILL_SETTLE_PARTITIONS_MIN, anti_entropy=True)
+    for key in KEYS:
+        for number in (1, 2):
+            plant(cluster, number, key, record_of(b"v"))
+    come_back_empty(cluster, 3)
+    assert until_filled(cluster, 3) < SETTLE_MS
+    assert held(cluster, 3) == held(cluster, 1)
+    assert sent(cluster, FillKeys)
+
+
+@pytest.mark.extended
+def test_a_write_that_overtakes_a_block_is_kept_and_a_damaged_record_is_not_sent() -> None:
+    cluster = joining()
+    damage(cluster, 1, KEYS[0])
+    damage(cluster, 2, KEYS[1])
+    genuine = cluster.transmit
+    overtaken: list[bytes] = []
+
+    def transmit(sender: int, target: int, message: Message) -> None:
+        if isinstance(message, LeafKeysReply) and target == 3 and len(message.records) > EXCHANGE_RECORDS_MAX:
+            overtaken.append(message.records[0][0])
+            plant(cluster, 3, overtaken[-1][4:], record_of(b"concurrent", member=2))
+        genuine(sender, target, message)
+
+    cluster.transmit = transmit  # type: ignore[method-assign]
+    cluster.until_steady()
+    values = {key: [one.value for one in decode_record(body).siblings] for key, body in held(cluster, 3).items()}
+    assert overtaken and len(values) == len(KEYS)
+    assert all(found == ([b"v", b"concurrent"] if key in overtaken else [b"v"]) for key, found in values.items())
+    assert trees_are_exact(cluster, 3)
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_a_restore_reads_back_only_keys_that_existed(conflicts: Any) -> None:
+    cluster = SmallCluster(4, defaults=BucketProperties(conflicts=conflicts, strict=True))
+    records = [(b"b", key, BODY) for key in KEYS[:100]]
+    assert restore(cluster, records[:99]) == Admin({"restored": 99})
+    assert sent(cluster, WriteBlock) and not sent(cluster, Write, Read)
+    assert sum(len(held(cluster, number)) for number in cluster.nodes) == 3 * 99
+    cluster.delete(1, KEYS[0], None)
+    assert restore(cluster, records, 2) == Admin({"restored": 99, "deleted_since": 1})
+    assert all(trees_are_exact(cluster, number) for number in cluster.nodes)
+
+
+def test_a_key_that_is_twice_in_a_block_is_merged() -> None:
+    cluster = SmallCluster()
+    key = stored_key(cluster, b"k")
+    send_block(cluster, [(key, BODY), (key, encode_record(record_of(b"other", member=2)))])
+    assert reply_to(cluster).status == Status.OK
+    assert len(decode_record(held(cluster, 1)[key]).siblings) == 2
+    assert trees_are_exact(cluster, 1)
+
+
+def test_an_unreadable_record_fails_its_block_but_not_the_other_records() -> None:
+    cluster = SmallCluster()
+    send_block(cluster, [(stored_key(cluster, b"bad"), b"no record"), (stored_key(cluster, b"good"), BODY)])
+    assert reply_to(cluster).status != Status.OK
+    assert list(held(cluster, 1)) == [stored_key(cluster, b"good")]
+
+
+def test_a_block_is_stored_over_a_damaged_table() -> None:
+    cluster = SmallCluster()
+
+    def get_many(space: Space, keys: list[bytes]) -> list[bytes | None]:
+        raise DamagedBlock("block checksum mismatch", "000007.sst")
+
+    cluster.engines[1].get_many = get_many  # type: ignore[method-assign]
+    send_block(cluster, [(stored_key(cluster, b"k"), BODY)])
+    assert reply_to(cluster) == BlockReply(7, Status.OK, [0])
+    assert list(held(cluster, 1).values()) == [BODY]
+
+
+@pytest.mark.parametrize("failure", [None, StorageError("Input/output error")])
+def test_a_block_is_acknowledged_after_its_fsync(failure: StorageError | None) -> None:
+    cluster = SmallCluster(defaults=BucketProperties(durability="fsync"))
+    syncs = cluster.engines[1].held_syncs = []
+    send_block(cluster, [(stored_key(cluster, key), BODY) for key in KEYS[:50]])
+    cluster.world.run(20)
+    assert not sent(cluster, BlockReply)
+    (done,) = syncs
+    done(failure)
+    assert (reply_to(cluster).status == Status.OK) == (failure is None)
+
+
+def _next_ring(cluster: SmallCluster) -> None:
+    cluster.nodes[1].view.version += 1
+
+
+def _deadline_passes(cluster: SmallCluster) -> None:
+    cluster.ports[1].frozen_ms -= 1_000
+
+
+def _turns_out_old(cluster: SmallCluster) -> None:
+    cluster.nodes[1].filling.held_back[stored_key(cluster, b"k")[1]] = True
+
+
+def _disk_fails(cluster: SmallCluster) -> None:
+    cluster.nodes[1].on_disk_failed(StorageError("Input/output error"))
+
+
+@pytest.mark.parametrize("event", [_next_ring, _deadline_passes, _turns_out_old, _disk_fails])
+def test_a_block_is_refused_for_what_happens_while_it_waits(event: Callable[[SmallCluster], None]) -> None:
+    cluster = SmallCluster()
+    send_block(cluster, [(stored_key(cluster, b"k"), BODY)])
+    event(cluster)
+    assert reply_to(cluster).status != Status.OK
+    assert not held(cluster, 1)
+
+
+def test_a_block_takes_no_more_on_the_wire_than_it_weighs() -> None:
+    key, block = bytes(STORAGE_KEY_BYTES_MAX), [(bytes(300), bytes(1 << 16))] * BLOCK_RECORDS_MAX
+    reply = LeafKeysReply(1 << 62, Status.OK, block, [key] * EXCHANGE_KEYS_MAX, key)
+    for message in (reply, WriteBlock(1 << 62, 1_000, 1 << 62, msgspec.msgpack.encode(block))):
+        assert len(encode_messages([message])) <= weigh(message)
+
+
+def test_waiting_blocks_are_bounded() -> None:
+    cluster = SmallCluster()
+    for _ in range(BLOCKS_WAITING_MAX + 1):
+        send_block(cluster, [(stored_key(cluster, b"k"), BODY)])
+    cluster.world.run(20)
+    statuses = [reply.status for reply in sent(cluster, BlockReply)]
+    assert statuses == [Status.OVERLOADED] + [Status.OK] * BLOCKS_WAITING_MAX
+
+
+@pytest.mark.parametrize("block", [[(b"\xff\xff\x01bk", BODY)], [(b"\0\0\x01bk", BODY)] * (BLOCK_RECORDS_MAX + 1), [1]])
+def test_an_invalid_block_costs_the_peer_its_connection(block: Any) -> None:
+    with pytest.raises(PeerError):
+        send_block(SmallCluster(), block)
+
+
+def test_a_restore_fails_if_too_few_replicas_store_their_blocks() -> None:
+    cluster = SmallCluster()
+    for number in (2, 3):
+        cluster.engines[number].failure = StorageError("Input/output error")
+    answer = restore(cluster, [(b"b", key, BODY) for key in KEYS[:10]])
+    assert isinstance(answer, Failure) and answer.kind == "unavailable"

@@ -1,0 +1,201 @@
+"""Filling that cannot come to its end, or must not yet: which replicas a copy has to be compared with."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from quorate.base.errors import StorageError
+from quorate.dynamo.repair.bootstrap import PATIENCE_MS
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.node.store import Failure, PutResult
+from tests.unit.filling_cluster import KEYS, come_back_empty, filled, noted, stocked, trees_equal, until_filled
+from tests.unit.small_cluster import SmallCluster
+
+
+@pytest.mark.extended
+def test_a_peer_that_is_down_is_waited_for() -> None:
+    cluster = stocked()
+    cluster.kill(1)
+    come_back_empty(cluster, 3)
+    cluster.world.run(60_000)
+    assert not filled(cluster, 3)
+    assert cluster.nodes[3].filling.waits_for() == [1]
+    assert all(cluster.values(3, key, r=2) == [b"v-" + key] for key in KEYS), "values are read all the same"
+    assert isinstance(cluster.get(2, b"none", r=2), Failure)
+    cluster.join(1)
+    until_filled(cluster, 3)
+    assert cluster.values(2, b"none", r=3) == []
+
+
+@pytest.mark.extended
+def test_while_it_waits_for_a_peer_it_does_not_exchange_without_a_pause() -> None:
+    cluster = stocked()
+    cluster.kill(1)
+    come_back_empty(cluster, 3)
+    cluster.world.run(10_000)
+    before = cluster.counter("exchanges")
+    cluster.world.run(60_000)
+    assert cluster.counter("exchanges") - before < 30, "one in each interval, of two nodes"
+
+
+def test_with_a_larger_w_fewer_peers_are_enough() -> None:
+    """What all three have acknowledged is at each of them."""
+    cluster = SmallCluster(defaults=BucketProperties(n=3, r=1, w=3), anti_entropy=True)
+    for key in KEYS:
+        assert isinstance(cluster.put(1, key, b"v-" + key), PutResult)
+    cluster.kill(1)
+    come_back_empty(cluster, 3)
+    until_filled(cluster, 3)
+    assert all(cluster.values(3, key, r=1) == [b"v-" + key] for key in KEYS)
+
+
+@pytest.mark.slow
+def test_a_peer_that_is_filled_itself_proves_nothing() -> None:
+    """Two disks were lost, one after the other, and the node that has everything reboots."""
+    cluster = SmallCluster(defaults=BucketProperties(n=3, r=1, w=3), anti_entropy=True)
+    for key in KEYS:
+        assert isinstance(cluster.put(1, key, b"v-" + key), PutResult)
+    cluster.kill(1)
+    cluster.wipe(2)
+    cluster.wipe(3)
+    cluster.join(2)
+    cluster.join(3)
+    cluster.world.run(60_000)
+    assert not filled(cluster, 2) and not filled(cluster, 3)
+    assert isinstance(cluster.get(2, KEYS[0]), Failure)
+    cluster.join(1)
+    until_filled(cluster, 2)
+    until_filled(cluster, 3)
+    assert all(cluster.values(3, key) == [b"v-" + key] for key in KEYS)
+
+
+def test_two_that_are_filled_at_once_do_not_wait_for_each_other() -> None:
+    cluster = stocked()
+    cluster.wipe(2)
+    cluster.wipe(3)
+    cluster.join(2)
+    cluster.join(3)
+    until_filled(cluster, 2)
+    until_filled(cluster, 3)
+    assert trees_equal(cluster)
+
+
+def test_peers_without_room_fill_an_empty_disk() -> None:
+    cluster = stocked()
+    for number in (1, 2):
+        cluster.engines[number].free = 0.0
+    cluster.world.run(1_500)
+    come_back_empty(cluster, 3)
+    until_filled(cluster, 3)
+    assert all(cluster.values(3, key) == [b"v-" + key] for key in KEYS)
+
+
+def disk_fails(cluster: SmallCluster, number: int) -> None:
+    cluster.nodes[number].on_disk_failed(StorageError("input/output error"))
+
+
+def stops_answering(cluster: SmallCluster, number: int) -> None:
+    cluster.muted.add(number)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("trouble", [disk_fails, stops_answering])
+def test_a_connected_peer_in_trouble_is_named(trouble: Callable[[SmallCluster, int], None]) -> None:
+    cluster = stocked()
+    trouble(cluster, 1)
+    cluster.world.run(1_500)
+    come_back_empty(cluster, 3)
+    cluster.world.run(60_000)
+    assert not filled(cluster, 3)
+    assert cluster.nodes[3].filling.waits_for() == [1]
+    assert all(cluster.values(3, key, r=1) == [b"v-" + key] for key in KEYS)
+
+
+def test_single_partitions_can_be_filled_anew() -> None:
+    cluster = stocked()
+    filling = cluster.nodes[3].filling
+    cluster.cut(1, 3)
+    cluster.cut(2, 3)
+    filling.begin([3, 5])
+    assert list(filling.partitions) == [3, 5]
+    cluster.kill(3)
+    cluster.join(3)
+    filling = cluster.nodes[3].filling
+    assert list(filling.partitions) == [3, 5], "it survives a restart"
+    filling.begin([4])
+    assert list(filling.partitions) == [3, 5, 4]
+    cluster.heal()
+    until_filled(cluster, 3)
+    assert not noted(cluster, 3)
+
+
+def after_a_power_cut(durability: str = "os") -> SmallCluster:
+    """n1 and n2 have acknowledged a write that n3 missed, and n1's machine went down before it was synced there."""
+    cluster = SmallCluster(defaults=BucketProperties(durability=durability), anti_entropy=True)  # type: ignore[arg-type]
+    cluster.cut(1, 3)
+    cluster.cut(2, 3)
+    before = dict(cluster.engines[1].data)
+    assert isinstance(cluster.put(1, b"k", b"v", w=2), PutResult)
+    cluster.world.run(50)
+    cluster.kill(1)
+    cluster.engines[1].data.clear()
+    cluster.engines[1].data.update(before)
+    cluster.engines[1].lose_power()
+    cluster.heal()
+    return cluster
+
+
+def test_what_a_machine_may_have_lost_with_its_power_is_not_called_absent() -> None:
+    cluster = after_a_power_cut()
+    cluster.cut(1, 2)  # The one that has it connects last.
+    cluster.cut(2, 3)
+    cluster.join(1)
+    for _ in range(100):
+        cluster.world.run(20)
+        for number in (1, 3):
+            assert isinstance(cluster.get(number, b"k", r=2), Failure)
+    cluster.heal()
+    until_filled(cluster, 1)
+    assert not noted(cluster, 1)
+    assert cluster.values(1, b"k", r=2) == [b"v"]
+
+
+def test_a_suspect_copy_waits_for_nobody_who_is_down() -> None:
+    """It lacks a few seconds, and not everything."""
+    cluster = after_a_power_cut()
+    cluster.kill(2)
+    cluster.join(1)
+    cluster.world.run(1_000)
+    assert not filled(cluster, 1)
+    cluster.world.run(PATIENCE_MS)
+    assert filled(cluster, 1)
+    assert cluster.values(1, b"none", r=2) == []
+
+
+def test_a_suspect_copy_serves_alone_after_a_while() -> None:
+    cluster = after_a_power_cut()
+    cluster.kill(2)
+    cluster.kill(3)
+    cluster.join(1)
+    cluster.world.run(PATIENCE_MS - 100)
+    assert isinstance(cluster.get(1, b"none", r=1), Failure)
+    cluster.world.run(200)
+    assert cluster.values(1, b"none", r=1) == []
+
+
+def test_it_stays_suspect_after_another_restart() -> None:
+    cluster = after_a_power_cut()
+    cluster.boot(1)
+    assert not filled(cluster, 1)
+    cluster.kill(1)
+    cluster.join(1)
+    assert not filled(cluster, 1)
+    until_filled(cluster, 1)
+
+
+def test_where_everything_is_synced_nothing_is_suspect() -> None:
+    cluster = after_a_power_cut("fsync")
+    cluster.join(1)
+    assert filled(cluster, 1)

@@ -1,0 +1,20 @@
+"""Rings for the tests of transitions."""
+
+from __future__ import annotations
+
+from quorate.dynamo.ring.create import create_ring
+from quorate.dynamo.ring.transition import StagedRing, next_stage, staged
+from quorate.node.membership.plans.advance import Quorum
+from tests.property.transition_model import member
+
+DEFAULT = Quorum(3, 2, 2)
+
+
+def ring_of(count: int, partitions: int = 16) -> StagedRing:
+    return staged(create_ring("c" * 32, [member(number) for number in range(1, count + 1)], partitions))
+
+
+def through(ring: StagedRing) -> StagedRing:
+    while ring.transition is not None:
+        ring = next_stage(ring)
+    return ring

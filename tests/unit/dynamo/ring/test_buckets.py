@@ -1,0 +1,81 @@
+"""What is set for buckets, and what follows from it."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.base.errors import CallerError
+from quorate.dynamo.ring.buckets import (
+    DEFAULTS,
+    BucketProperties,
+    BucketSettings,
+    BucketTable,
+    default_properties,
+    table_with,
+)
+
+
+def quorum(table: BucketTable, bucket: bytes) -> tuple[int, int, int]:
+    found = table.properties(bucket)
+    return found.n, found.r, found.w
+
+
+def test_n_follows_the_hosts_and_r_and_w_are_a_majority() -> None:
+    found = [default_properties(hosts) for hosts in (1, 2, 3, 4, 50)]
+    assert [(one.n, one.r, one.w) for one in found] == [(1, 1, 1), (2, 2, 2), (3, 2, 2), (3, 2, 2), (3, 2, 2)]
+
+
+def test_a_bucket_follows_the_defaults_in_all_that_was_not_set() -> None:
+    table = BucketTable(1).changed(b"a", {"ttl": "9"}).changed(b"b", {"n": "5"}).changed(b"c", {"w": "1"})
+    for copies, a, c in ((1, (1, 1, 1), (1, 1, 1)), (3, (3, 2, 2), (3, 2, 1))):
+        now = BucketTable(copies, table.defaults, table.buckets)
+        assert (quorum(now, b"a"), quorum(now, b"b"), quorum(now, b"c")) == (a, (5, 3, 3), c)
+        assert now.properties(b"a").ttl == 9
+    durable = table.changed(DEFAULTS, {"durability": "fsync", "n": "4"})
+    assert durable.properties(b"a").durability == "fsync"
+    assert (quorum(durable, b"a"), quorum(durable, b"c")) == ((4, 3, 3), (4, 3, 1))
+
+
+def test_default_takes_a_setting_back() -> None:
+    table = BucketTable(3).changed(b"a", {"n": "1", "ttl": "9"}).changed(DEFAULTS, {"n": "2", "r": "1"})
+    assert quorum(table, b"a") == (1, 1, 1) and quorum(table, b"other") == (2, 1, 2)
+    table = table.changed(b"a", {"n": "default"})
+    assert quorum(table, b"a") == (2, 1, 2) and table.buckets == {b"a": BucketSettings(ttl=9)}
+    assert table.changed(b"a", {"ttl": "default"}).buckets == {}
+    assert quorum(table.changed(DEFAULTS, {"n": "default", "r": "default"}), b"a") == (3, 2, 2)
+
+
+@pytest.mark.parametrize(
+    ("bucket", "changes", "text"),
+    [
+        (b"a", {"n": "17"}, "n must be from 1 to 16"),
+        (b"a", {"r": "4"}, "r=4 is above n=3: no request could ever succeed"),
+        (b"a", {"n": "1", "w": "2"}, "w=2 is above n=1"),
+        (b"a", {"m": "1"}, "unknown bucket property 'm'"),
+        (b"a", {"conflicts": "many"}, "conflicts must be siblings or lww or none"),
+        (b"a", {"conflicts": "none", "r": "1"}, "r cannot be set. .* add r=default "),
+        (b"wide", {"conflicts": "none", "strict": "false"}, "r and strict cannot be set. .* r=default strict=default "),
+        (b"a", {"n": "many"}, "n must be a whole number"),
+        (b"a", {"ttl": "1h"}, "ttl must be a whole number of seconds from 0 .* to 3153600000; got '1h'"),
+        (b"a", {"ttl": "-1"}, "ttl must be a whole number of seconds from 0 .* to 3153600000; got '-1'"),
+        (DEFAULTS, {"n": "2"}, "bucket 'wide' does not allow that: r=3 is above n=2"),
+    ],
+)
+def test_what_makes_no_sense_is_refused(bucket: bytes, changes: dict[str, str], text: str) -> None:
+    table = BucketTable(buckets={b"wide": BucketSettings(r=3)})
+    with pytest.raises(CallerError, match=text):
+        table.changed(bucket, changes)
+
+
+def test_a_table_of_given_defaults_follows_nothing() -> None:
+    wanted = BucketProperties(n=1, r=1, w=1, strict=True)
+    assert table_with(wanted).properties(b"any") == wanted
+
+
+def test_where_writes_wait_for_each_region_a_bucket_can_still_be_without_conflicts() -> None:
+    for steps in ((DEFAULTS, b"locks"), (b"locks", DEFAULTS)):
+        table = BucketTable()
+        for bucket in steps:
+            table = table.changed(bucket, {"w": "each"} if bucket == DEFAULTS else {"conflicts": "none"})
+        assert table.properties(b"carts").every_region
+        assert not table.properties(b"locks").every_region

@@ -1,0 +1,97 @@
+"""Epochs stay ahead of every crash: reserved durably before they are minted, never minted twice over all
+incarnations."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.base.errors import Overloaded, StorageError
+from quorate.base.ports import OpenReport
+from quorate.dynamo.versions import epochs as epochs_module
+from quorate.dynamo.versions.actor import epoch_of
+from quorate.dynamo.versions.epochs import Epochs
+from tests.unit.small_cluster import DictEngine, Ports, World
+
+
+class Store:
+    def __init__(self) -> None:
+        self.world = World()
+        self.ports = Ports(self.world)
+        self.engine = DictEngine(self.ports)
+        self.failures: list[StorageError] = []
+
+    def open(self, may_have_lost_writes: bool = False) -> Epochs:
+        self.engine.report = OpenReport(fresh=False, clean=False, may_have_lost_writes=may_have_lost_writes)
+        epochs = Epochs(member=1, engine=self.engine, clock=self.ports, rng=self.ports, on_failure=self.failures.append)
+        epochs.start(lambda: None)
+        return epochs
+
+
+def test_no_epoch_is_minted_twice_over_any_number_of_lives() -> None:
+    store = Store()
+    minted: list[int] = []
+    for _ in range(5):
+        epochs = store.open()
+        store.world.run(1)
+        minted += [epoch_of(epochs.mint()) for _ in range(10)]
+    assert minted == sorted(set(minted))
+
+
+def test_a_slow_disk_makes_minting_wait_with_a_clear_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(epochs_module, "EPOCHS_PER_BLOCK", 4)
+    monkeypatch.setattr(epochs_module, "EPOCHS_MARGIN", 2)
+    store = Store()
+    epochs = store.open()
+    with pytest.raises(Overloaded):
+        epochs.mint()
+    store.world.run(1)
+    held = store.engine.held_syncs = []
+    minted = [epochs.mint() for _ in range(4)]
+    with pytest.raises(Overloaded):
+        epochs.mint()
+    assert len(held) == 1, "one reservation at a time"
+    held.pop()(None)
+    minted.append(epochs.mint())
+    assert len(set(minted)) == 5
+
+
+def test_the_floor_rises_only_after_a_stop_that_may_have_lost_writes() -> None:
+    store = Store()
+    first = store.open()
+    store.world.run(1)
+    minted = epoch_of(first.mint())
+    assert store.open(may_have_lost_writes=False).floor <= minted
+    store.world.run(1)
+    raised = store.open(may_have_lost_writes=True).floor
+    assert raised > minted
+    store.world.run(1)
+    assert store.open(may_have_lost_writes=False).floor == raised, "the floor is kept"
+
+
+def test_a_failed_reservation_fences() -> None:
+    store = Store()
+    store.engine.failure = StorageError("No space left on device")
+    store.open()
+    assert store.failures
+
+
+def test_epochs_of_another_cluster_are_passed_over_without_a_pause() -> None:
+    """Puts go on while the disk reserves the new epochs."""
+    store = Store()
+    epochs = store.open()
+    store.world.run(1)
+    known = epoch_of(epochs.mint()) + 10**9
+    held = store.engine.held_syncs = []
+    done: list[bool] = []
+    epochs.pass_over(known, lambda: done.append(True))
+    assert epoch_of(epochs.mint()) < known and done == []
+    held.pop()(None)
+    first = epoch_of(epochs.mint())
+    assert first > known and done == [True]
+    epochs.pass_over(0, lambda: done.append(True))
+    held.pop()(None)
+    assert epoch_of(epochs.mint()) > first + epochs_module.EPOCHS_PER_BLOCK - 2, "never one that may have been used"
+    store.engine.held_syncs = None
+    again = store.open()
+    store.world.run(1)
+    assert epoch_of(again.mint()) > first

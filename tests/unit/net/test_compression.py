@@ -1,0 +1,49 @@
+"""Frames between regions."""
+
+from __future__ import annotations
+
+import random
+import zlib
+
+import pytest
+
+from quorate.base.errors import PeerError
+from quorate.net.codec import decode_messages, encode_messages
+from quorate.net.compression import COMPRESSED, Compressor, expanded
+from quorate.net.framing import BODY_BYTES_MAX
+from quorate.node.messages import Probe
+
+
+def test_what_is_worth_it_is_compressed_and_comes_back() -> None:
+    body = encode_messages([Probe(number) for number in range(1_000)])
+    small = Compressor().shrink(body)
+    assert small[0] == COMPRESSED and len(small) < len(body) / 2
+    assert expanded(small) == body
+    assert expanded(memoryview(small)) == body
+
+
+def test_no_list_of_messages_is_taken_for_a_compressed_one() -> None:
+    for count in (0, 1, 15, 16, 70_000):
+        assert encode_messages([Probe(1)] * count)[0] != COMPRESSED
+    with pytest.raises(PeerError):
+        decode_messages(bytes([COMPRESSED]))
+
+
+def test_small_and_random_bodies_go_as_they_are() -> None:
+    compressor, noise = Compressor(), random.Random(1).randbytes(10_000)
+    assert compressor.shrink(b"a" * 100) == b"a" * 100
+    assert compressor.shrink(noise) == noise
+    assert compressor.shrink(b"a" * 1_000) == b"a" * 1_000, "a few after it are not even tried"
+    assert len([1 for _ in range(40) if len(compressor.shrink(b"a" * 1_000)) < 1_000]) == 10
+
+
+@pytest.mark.parametrize("cut", [1, 5, -1])
+def test_a_frame_that_is_damaged_costs_its_sender_the_connection(cut: int) -> None:
+    with pytest.raises(PeerError):
+        expanded(zlib.compress(b"a" * 1_000, 1)[:cut])
+
+
+@pytest.mark.slow
+def test_a_frame_that_would_be_too_large_is_not_expanded() -> None:
+    with pytest.raises(PeerError, match="too large"):
+        expanded(zlib.compress(bytes(BODY_BYTES_MAX + 1), 1))

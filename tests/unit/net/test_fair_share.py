@@ -1,0 +1,68 @@
+"""Background requests share the event loop with other work."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from quorate.net import fair_share
+from quorate.net.fair_share import FairShare
+
+
+class Loop:
+    """Runs one turn at a time. Handling a message takes a millisecond."""
+
+    def __init__(self):
+        self.now_ms, self.due, self.handled = 0.0, [], []
+        self.share = FairShare(SimpleNamespace(clock=self, scheduler=self, count=lambda event: None))
+
+    def monotonic_ms(self):
+        return self.now_ms
+
+    def call_soon(self, callback):
+        self.due.append(callback)
+
+    def receive(self, *messages):
+        for message in messages:
+            self.share.add(self._handle, 2, message, 0.0)
+
+    def _handle(self, member, message, age_ms):
+        self.now_ms += 1
+        if isinstance(message, Exception):
+            raise message
+        self.handled.append((message, age_ms))
+
+    def turn(self, other_work_ms=0):
+        self.now_ms += other_work_ms
+        due, self.due, self.handled = self.due, [], []
+        for callback in due:
+            callback()
+        return self.handled
+
+
+def test_requests_get_as_much_time_as_other_work_and_age_while_they_wait():
+    loop = Loop()
+    loop.receive(1, 2, 3, 4, 5)
+    assert loop.turn() == [(1, 0)]
+    assert loop.turn(other_work_ms=3) == [(2, 4), (3, 5), (4, 6)]
+    assert loop.turn() == [(5, 7)]
+    assert not loop.due
+
+
+def test_an_error_in_one_request_does_not_stop_the_others():
+    loop = Loop()
+    loop.receive(KeyError(), 1)
+    with pytest.raises(KeyError):
+        loop.turn()
+    assert loop.turn() == [(1, 1)]
+
+
+def test_the_queue_is_bounded_and_can_be_cleared(monkeypatch):
+    monkeypatch.setattr(fair_share, "WAITING_MAX", 2)
+    loop = Loop()
+    loop.receive(1, 2, 3)
+    assert len(loop.turn(other_work_ms=10)) == 2
+    loop.receive(4)
+    loop.share.clear()
+    assert loop.turn() == []

@@ -1,0 +1,89 @@
+"""The handshake of nodes that are no members yet: with members, and with each other."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.net.handshake import CANDIDATE, Handshake, HandshakeRefused, Hello, Identity, RefusalCode, Welcome
+from tests.peer_cluster import CLUSTER_ID, SECRET, make_identity, make_member, member_id
+from tests.unit.net.handshakes import DEPARTED, MEMBERS, acceptor, dialer, encode, exchange, nonce, refusal
+
+
+def candidate(cluster_id: str = "", secret: bytes = SECRET) -> Handshake:
+    identity = Identity(cluster_id, CANDIDATE, "ca" * 16, "n9")
+    return dialer(None, identity=identity, secret=secret, members={})
+
+
+@pytest.mark.parametrize("cluster_id", ["", CLUSTER_ID])
+def test_a_candidate_and_a_member_get_to_know_each_other(cluster_id: str) -> None:
+    ours, theirs = candidate(cluster_id), acceptor(departed=DEPARTED)
+    exchange(ours, theirs)
+    assert ours.peer is not None and theirs.peer is not None
+    assert (ours.peer.number, ours.peer.id, ours.peer.name) == (1, member_id(1), "n1")
+    assert ours.peer_cluster_id == CLUSTER_ID
+    assert (theirs.peer.number, theirs.peer.id, theirs.peer.name) == (CANDIDATE, "ca" * 16, "n9")
+
+
+def test_a_candidate_that_has_become_a_member_meanwhile_is_let_in() -> None:
+    """It does not know yet, and this is how it learns."""
+    joined = {**MEMBERS, 9: msgspec.structs.replace(make_member(9), id="ca" * 16)}
+    theirs = acceptor(members=joined)
+    exchange(candidate(), theirs)
+    assert theirs.peer is not None and theirs.peer.number == CANDIDATE
+
+
+def test_a_candidate_has_to_prove_the_secret() -> None:
+    who, error, told = refusal(candidate(secret=b"wrong"), acceptor())
+    assert who == "acceptor" and error.code == told.code == RefusalCode.WRONG_SECRET
+
+
+def test_a_candidate_believes_nobody_without_the_secret() -> None:
+    ours, theirs = candidate(), acceptor(secret=b"guess")
+    ours.receive(theirs.receive(ours.start() or b"") or b"")
+    with pytest.raises(HandshakeRefused, match="wrong secret"):
+        ours.receive(encode(Welcome(b"\0" * 32)))
+
+
+def test_a_candidate_that_knows_its_cluster_gets_into_no_other() -> None:
+    who, error, told = refusal(candidate("d2" * 16), acceptor())
+    assert who == "acceptor" and error.code == told.code == RefusalCode.WRONG_CLUSTER
+    elsewhere = acceptor(identity=msgspec.structs.replace(make_identity(1), cluster_id="d2" * 16))
+    ours, first = candidate(CLUSTER_ID), candidate("")
+    answer = elsewhere.receive(first.start() or b"")
+    with pytest.raises(HandshakeRefused, match="wrong cluster"):
+        ours.receive(answer or b"")
+
+
+def test_only_a_candidate_may_know_no_cluster() -> None:
+    nowhere = msgspec.structs.replace(make_identity(2), cluster_id="")
+    assert refusal(dialer(identity=nowhere), acceptor())[1].code == RefusalCode.WRONG_CLUSTER
+    answer = encode(msgspec.msgpack.decode(acceptor().receive(dialer().start() or b"") or b"", type=Hello))
+    hello = msgspec.structs.replace(msgspec.msgpack.decode(answer, type=Hello), cluster_id="")
+    for ours in (dialer(), candidate(CLUSTER_ID), candidate()):
+        with pytest.raises(HandshakeRefused, match="wrong cluster"):
+            ours.receive(encode(hello))
+
+
+def founder(secret: bytes = SECRET) -> Handshake:
+    """A candidate that is about to found a cluster, and answers."""
+    return acceptor(Identity("", CANDIDATE, "cb" * 16, "n8"), secret, {})
+
+
+@pytest.mark.parametrize("cluster_id", ["", CLUSTER_ID])
+def test_two_candidates_get_to_know_each_other(cluster_id: str) -> None:
+    ours, theirs = candidate(cluster_id), founder()
+    exchange(ours, theirs)
+    assert ours.peer is not None and theirs.peer is not None
+    assert (ours.peer.number, ours.peer.id, ours.peer_cluster_id) == (CANDIDATE, "cb" * 16, "")
+    assert (theirs.peer.number, theirs.peer.id) == (CANDIDATE, "ca" * 16)
+    assert refusal(candidate(secret=b"wrong"), founder())[1].code == RefusalCode.WRONG_SECRET
+
+
+def test_a_member_and_a_candidate_that_was_dialled_do_not_connect() -> None:
+    who, error, told = refusal(dialer(), founder())
+    assert who == "acceptor" and error.code == told.code == RefusalCode.NO_MEMBER
+    hello = Hello("quorate", FEATURE_LEVEL_MAX, FEATURE_LEVEL_MAX, CLUSTER_ID, CANDIDATE, "cb" * 16, "n8", nonce(3))
+    with pytest.raises(HandshakeRefused, match="no member yet: n8 waits to become a member"):
+        dialer().receive(encode(hello))

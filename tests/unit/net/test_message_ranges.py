@@ -1,0 +1,96 @@
+"""Whatever a node may be sent has a range: a field without one would be believed whatever it says (`base.ranges`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+import pytest
+from msgspec import inspect
+
+from quorate.dynamo.gossip.gossip import MemberState
+from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.dynamo.versions.record import Context, Record
+from quorate.node.messages import Message, Read, Write
+from quorate.node.peers.incarnations import Greeting
+
+LIMITED_BY_THE_FRAME = [
+    "Record.clock",
+    "Record.siblings",
+    "Record.cells",
+    "Context.clock",
+    "Intent.version",
+    "Step.keys",
+    "GetResult.siblings",
+    "Collection.cells",
+]
+"""A record that was once accepted must always be able to travel."""
+CHECKED_AS_A_WHOLE = ["BucketTable", "BucketSettings"]
+"""By `dynamo.ring.metadata.of_value`."""
+
+
+def unbounded(kind: inspect.Type, where: str) -> Iterator[str]:
+    """The places in a type that hold a number or a text of any size, or any number of elements."""
+    match kind:
+        case inspect.IntType() | inspect.FloatType():
+            if kind.ge is None:
+                yield where
+        case inspect.StrType():
+            if kind.max_length is None:
+                yield where
+        case inspect.BytesType():
+            if kind.max_length is None and kind.min_length is None:
+                yield where
+        case inspect.ListType() | inspect.VarTupleType():
+            if kind.max_length is None:
+                yield where
+            yield from unbounded(kind.item_type, f"{where}[]")
+        case inspect.TupleType():
+            for item in kind.item_types:
+                yield from unbounded(item, f"{where}[]")
+        case inspect.DictType():
+            if kind.max_length is None:
+                yield where
+            yield from unbounded(kind.key_type, f"{where}[key]")
+            yield from unbounded(kind.value_type, f"{where}[value]")
+        case inspect.UnionType():
+            for one in kind.types:
+                yield from unbounded(one, where)
+        case inspect.StructType():
+            if kind.cls.__name__ not in CHECKED_AS_A_WHOLE:
+                for field in kind.fields:
+                    yield from unbounded(field.type, f"{kind.cls.__name__}.{field.name}")
+        case inspect.BoolType() | inspect.NoneType() | inspect.LiteralType() | inspect.EnumType():
+            pass
+        case _:
+            yield f"{where}: {kind}"
+
+
+@pytest.mark.parametrize("kind", [Message, Record, Context, Greeting, MemberState, ClusterMetadata])
+def test_every_field_has_a_range(kind: Any) -> None:
+    found = dict.fromkeys(unbounded(inspect.type_info(kind), "it"))
+    assert [place for place in found if place not in LIMITED_BY_THE_FRAME] == []
+
+
+def test_a_field_without_a_range_is_found() -> None:
+    class Bad(msgspec.Struct):
+        number: int
+        texts: list[str]
+
+    assert list(unbounded(inspect.type_info(Bad), "it")) == ["Bad.number", "Bad.texts", "Bad.texts[]"]
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        Write(-1, 1_000, 1, b"\x00\x01\x01bk", b"", 0),
+        Write(1, 10**9, 1, b"\x00\x01\x01bk", b"", 0),
+        Write(1, 1_000, 1, b"", b"", 0),
+        Read(1, 1_000, 2**63, b"\x00\x01\x01bk", True),
+        Read(1, 1_000, 1, bytes(4_200), True),
+    ],
+)
+def test_the_decoder_refuses_what_lies_outside(message: Message) -> None:
+    with pytest.raises(msgspec.ValidationError):
+        msgspec.msgpack.decode(msgspec.msgpack.encode(message), type=Message)

@@ -1,0 +1,272 @@
+"""Gets and puts of one turn travel in batches, and each leaves its batch when anything unusual happens to it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import pytest
+
+from quorate.base.errors import PeerError, StorageError
+from quorate.base.options import NodeOptions
+from quorate.node.messages import (
+    BATCH_REQUESTS_MAX,
+    BATCHED_RECORD_BYTES_MAX,
+    Message,
+    Read,
+    ReadBatch,
+    ReadBatchReply,
+    ReadReply,
+    Status,
+    Write,
+    WriteBatch,
+    WriteBatchReply,
+)
+from quorate.node.store import Failure, GetRequest, GetResult, PutRequest, PutResult
+from tests.unit.small_cluster import SmallCluster
+
+KEYS = [b"k%d" % number for number in range(8)]
+ALWAYS = NodeOptions(batch_requests_min=1)
+
+
+def start(cluster: SmallCluster, requests: Sequence[GetRequest | PutRequest]) -> list[list[Any]]:
+    """Send all to node 1 in one turn. Returns the list of replies of each."""
+    replies: list[list[Any]] = [[] for _ in requests]
+    for request, own in zip(requests, replies, strict=True):
+        if isinstance(request, GetRequest):
+            cluster.nodes[1].get(request, own.append)
+        else:
+            cluster.nodes[1].put(request, own.append)
+    return replies
+
+
+def finish(cluster: SmallCluster, replies: list[list[Any]]) -> list[Any]:
+    """Each request is answered once, and leaves nothing behind."""
+    cluster.world.run(1_500)
+    node = cluster.nodes[1]
+    assert [len(own) for own in replies] == [1] * len(replies)
+    assert node.load.in_flight == node.load.in_flight_bytes == 0
+    assert not [one for one in node.peers.requests.pending.values() if hasattr(one, "coordinator")]
+    return [own[0] for own in replies]
+
+
+def puts(value: bytes, keys: Sequence[bytes] = KEYS, **more: Any) -> list[PutRequest]:
+    return [PutRequest(b"b", key, value + key, **more) for key in keys]
+
+
+def gets(keys: Sequence[bytes] = KEYS) -> list[GetRequest]:
+    return [GetRequest(b"b", key) for key in keys]
+
+
+def run(cluster: SmallCluster, requests: Sequence[GetRequest | PutRequest]) -> list[Any]:
+    cluster.sent.clear()
+    return finish(cluster, start(cluster, requests))
+
+
+def values(results: list[Any]) -> list[list[bytes]]:
+    assert all(isinstance(result, GetResult) for result in results), results
+    return [[sibling.value for sibling in result.siblings] for result in results]
+
+
+def kinds(cluster: SmallCluster) -> Counter[type]:
+    return Counter(type(message) for _, _, message in cluster.sent)
+
+
+def are_done(results: list[Any]) -> bool:
+    return all(isinstance(result, PutResult) for result in results)
+
+
+def agree(cluster: SmallCluster, keys: Sequence[bytes] = KEYS) -> bool:
+    return all(len(set(cluster.bodies(key))) == 1 for key in keys)
+
+
+def stocked() -> SmallCluster:
+    cluster = SmallCluster(options=ALWAYS)
+    assert are_done(run(cluster, puts(b"old")))
+    return cluster
+
+
+def fail_writes(cluster: SmallCluster, number: int) -> None:
+    def refuse(batch: object) -> None:
+        raise StorageError("EIO")
+
+    cluster.engines[number].write = refuse  # type: ignore[method-assign]
+
+
+def test_the_requests_of_a_turn_share_their_messages() -> None:
+    cluster = stocked()
+    assert [kinds(cluster)[kind] for kind in (WriteBatch, WriteBatchReply, Write)] == [2, 2, 0]
+    assert agree(cluster)
+    assert values(run(cluster, gets([*KEYS, b"absent"]))) == [*([b"old" + key] for key in KEYS), []]
+    assert [kinds(cluster)[kind] for kind in (ReadBatch, ReadBatchReply, Read, ReadReply)] == [1, 1, 0, 0]
+    measures = cluster.nodes[1].measures
+    assert (measures.puts["ok"], measures.gets["ok"], measures.gets["not_found"]) == (8, 8, 1)
+    assert (sum(measures.put_latency.counts), sum(measures.get_latency.counts)) == (8, 9)
+
+
+def test_turns_go_round_the_replicas() -> None:
+    cluster = stocked()
+    asked = set()
+    for _ in range(2):
+        run(cluster, gets())
+        asked |= {target for _, target, message in cluster.sent if isinstance(message, ReadBatch)}
+    assert asked == {2, 3}
+
+
+@pytest.mark.parametrize(("count", "batched"), [(1, False), (8, True)])
+def test_batches_need_several_requests(count: int, batched: bool) -> None:
+    cluster = SmallCluster()
+    keys = KEYS[:count]
+    assert are_done(run(cluster, puts(b"v", keys))) and bool(kinds(cluster)[WriteBatch]) == batched
+    assert values(run(cluster, gets(keys))) == [[b"v" + key] for key in keys]
+    assert bool(kinds(cluster)[ReadBatch]) == batched
+
+
+def test_a_batch_is_bounded() -> None:
+    cluster = SmallCluster(options=ALWAYS)
+    keys = [b"%d" % number for number in range(BATCH_REQUESTS_MAX + 1)]
+    assert are_done(run(cluster, [*puts(b"v", keys), *puts(bytes(BATCHED_RECORD_BYTES_MAX), [b"large"])]))
+    assert (kinds(cluster)[WriteBatch], kinds(cluster)[Write]) == (4, 2)
+    assert all(values(run(cluster, gets([*keys, b"large"]))))
+    assert (kinds(cluster)[ReadBatch], kinds(cluster)[Read]) == (2, 1)
+
+
+def test_a_key_that_the_coordinator_has_missed_leaves_the_batch_alone() -> None:
+    cluster = stocked()
+    transmit = cluster.transmit
+
+    def lose(sender: int, target: int, message: Message) -> None:
+        if target != 1 or not isinstance(message, Write | WriteBatch):
+            transmit(sender, target, message)
+
+    for key in KEYS[:2]:
+        cluster.transmit = lose  # type: ignore[method-assign]
+        assert isinstance(cluster.put(2, key, b"new"), PutResult)
+    cluster.transmit = transmit  # type: ignore[method-assign]
+    replies = start(cluster, [*gets(KEYS[:1] + KEYS[2:5]), *puts(b"newer", KEYS[1:2] + KEYS[5:])])
+    cluster.world.run(20)
+    assert cluster.nodes[1].ports.counters["requests_separated"] == 3  # The put has two rounds.
+    results = finish(cluster, replies)
+    assert values(results[:4]) == [[b"new"], *([b"old" + key] for key in KEYS[2:5])] and are_done(results[4:])
+    assert cluster.values(3, KEYS[1], r=3) == [b"newer" + KEYS[1]] and agree(cluster)
+
+
+@pytest.mark.parametrize("w", [1, 2, 3])
+def test_puts_wait_for_their_own_w(w: int) -> None:
+    cluster = SmallCluster(options=ALWAYS)
+    start(cluster, puts(b"first", [b"other"], w=w))  # With w=1, the first put waits for an answer from a peer.
+    cluster.world.run(10)
+    cluster.delay_ms = {2: 5, 3: 20}
+    replies = start(cluster, [*puts(b"v", KEYS[:4], w=w), *puts(b"v", KEYS[4:], w=3)])
+    for needed, wait_ms in ((1, 2), (2, 15), (3, 30)):
+        cluster.world.run(wait_ms)
+        assert [bool(own) for own in replies] == [needed >= w] * 4 + [needed == 3] * 4
+    assert are_done(finish(cluster, replies))
+
+
+def test_two_puts_of_a_key_arrive_in_order() -> None:
+    cluster = SmallCluster(options=ALWAYS)
+    large = puts(bytes(BATCHED_RECORD_BYTES_MAX), KEYS[1:2])
+    assert are_done(run(cluster, [*puts(b"first", KEYS[:1]), *large, *puts(b"last", KEYS[:2])]))
+    assert cluster.counter("requests_separated") == cluster.counter("puts_in_two_rounds") == 0
+    assert values(run(cluster, gets(KEYS[:2]))) == [[b"last" + key] for key in KEYS[:2]]
+
+
+def test_a_put_that_begins_in_a_commit_leaves_only_after_its_own() -> None:
+    cluster = SmallCluster(options=ALWAYS)
+    transmit = cluster.transmit
+    stored: list[bool] = []
+
+    def look(sender: int, target: int, message: Message) -> None:
+        if isinstance(message, WriteBatch):
+            stored.extend(cluster.bodies(write[1][4:])[0] == write[2] for write in message.writes)
+        transmit(sender, target, message)
+
+    cluster.transmit = look  # type: ignore[method-assign]
+    later: list[list[Any]] = []
+    cluster.nodes[1].storage.commits.wait(False, lambda *_: later.extend(start(cluster, puts(b"v", KEYS[4:]))), None)
+    assert are_done(run(cluster, puts(b"v", KEYS[:4]))) and are_done(finish(cluster, later))
+    assert stored == [True] * 16
+
+
+TROUBLES: dict[str, Callable[[SmallCluster, int], object]] = {
+    "silent": lambda cluster, number: cluster.muted.add(number),
+    "killed": lambda cluster, number: cluster.kill(number),
+    "unreachable": lambda cluster, number: cluster.cut_links.add((1, number)),
+    "disk": fail_writes,
+}
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("trouble", TROUBLES)
+@pytest.mark.parametrize("number", [2, 3])
+@pytest.mark.parametrize("sent", [False, True])
+def test_one_failing_replica_costs_no_request_and_gets_hints(trouble: str, number: int, sent: bool) -> None:
+    cluster = stocked()
+    replies = start(cluster, [*gets(KEYS[:4]), *puts(b"new", KEYS[4:])])
+    if sent:
+        cluster.world.run(0.5)
+    TROUBLES[trouble](cluster, number)
+    results = finish(cluster, replies)
+    assert values(results[:4]) == [[b"old" + key] for key in KEYS[:4]] and are_done(results[4:])
+    assert cluster.hints() == {1: {number: 4}}
+
+
+@pytest.mark.parametrize("trouble", TROUBLES)
+def test_without_a_quorum_the_outcome_of_puts_is_unknown(trouble: str) -> None:
+    cluster = stocked()
+    replies = start(cluster, [*puts(b"new"), *([] if trouble == "disk" else gets([b"x", b"y"]))])
+    for number in (2, 3):
+        TROUBLES[trouble](cluster, number)
+    results = finish(cluster, replies)
+    assert all(isinstance(result, Failure) for result in results)
+    assert [result.kind for result in results] == ["unknown"] * 8 + ["unavailable"] * (len(results) - 8)
+
+
+def test_late_replies_to_a_batch_still_count() -> None:
+    cluster = stocked()
+    cluster.delay_ms = {2: 150, 3: 150}
+    cluster.nodes[1].load.hedges.tokens = cluster.nodes[1].load.retries.tokens = -100.0
+    results = run(cluster, [*gets([KEYS[0], b"absent"]), *puts(b"new", KEYS[4:])])
+    assert values(results[:2]) == [[b"old" + KEYS[0]], []] and are_done(results[2:])
+    assert not kinds(cluster)[Read] and not cluster.hints()
+
+
+def test_nothing_leaves_if_the_own_commit_fails() -> None:
+    cluster = stocked()
+    fail_writes(cluster, 1)
+    assert all(isinstance(result, Failure) for result in run(cluster, puts(b"new")))
+    assert not kinds(cluster)[WriteBatch] and not kinds(cluster)[Write]
+
+
+def test_a_reply_that_raises_holds_up_no_other() -> None:
+    cluster = stocked()
+
+    def fail(result: object) -> None:
+        raise RuntimeError
+
+    cluster.nodes[1].get(GetRequest(b"b", b"x"), fail)
+    replies = start(cluster, gets())
+    with pytest.raises(RuntimeError):
+        cluster.world.run(5)
+    assert all(values(finish(cluster, replies)))
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [
+        lambda number: ReadBatchReply(number, Status.OK, [len(KEYS)]),
+        lambda number: WriteBatchReply(number, Status.OK, []),
+        lambda number: ReadReply(number, Status.OK),
+        lambda number: ReadBatchReply(number + 1, Status.OK, []),
+    ],
+)
+def test_a_reply_that_fits_no_batch_is_refused(reply: Callable[[int], Message]) -> None:
+    cluster = stocked()
+    replies = start(cluster, gets())
+    cluster.world.run(0.5)
+    ((member, number),) = [(target, sent.id) for _, target, sent in cluster.sent if isinstance(sent, ReadBatch)]
+    with pytest.raises(PeerError):
+        cluster.nodes[1].on_message(member, reply(number), 0.0)
+    assert all(values(finish(cluster, replies)))

@@ -1,0 +1,106 @@
+"""The ring forgets deleted buckets that stay empty, and loses or brings back no key by it."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+import pytest
+
+from quorate.base.options import NodeOptions
+from quorate.node.store import GetResult, PutResult
+from tests.unit.bucket_commands import delete, done, step, stored, write
+from tests.unit.membership_cluster import MembershipCluster
+
+TABLE = b"dynamodb.orders"
+
+
+def cluster_of(kept: int = 0, **more: Any) -> MembershipCluster:
+    return MembershipCluster(options=NodeOptions(bucket_entries_kept=kept), **more)
+
+
+def entries(cluster: MembershipCluster, node: int = 1) -> set[bytes]:
+    return set(cluster.nodes[node].view.bucket_generations.buckets)
+
+
+def found(cluster: MembershipCluster, bucket: bytes, node: int = 2) -> list[bytes]:
+    result = cluster.get(node, b"k", bucket=bucket)
+    assert isinstance(result, GetResult), result
+    return [sibling.value for sibling in result.siblings]
+
+
+def until_closed(cluster: MembershipCluster) -> None:
+    cluster.run_until(lambda: bool(cluster.nodes[2].view.bucket_generations.closed), "it is closed", step_ms=0.5)
+
+
+def test_only_old_entries_of_empty_buckets_are_freed() -> None:
+    cluster = cluster_of(kept=1)
+    names = [b"a", b"ab", b"in use", b"in", b"z" * 64, b"loaded"]
+    for name in [*names, b"bystander"]:
+        write(cluster, name, b"k", b"old")
+    delete(cluster, *names)
+    write(cluster, b"in use", b"k", b"new")
+    done(step(cluster, "stage", bucket=b"loaded"))
+    delete(cluster, b"latest")
+    cluster.run_until(lambda: entries(cluster) == {b"in use", b"loaded", b"latest"}, "they are freed", step_ms=100)
+    assert [found(cluster, name) for name in (b"a", b"in use", b"bystander")] == [[], [b"new"], [b"old"]]
+    write(cluster, b"a", b"k", b"again")
+    cluster.world.run(3_000)
+    assert found(cluster, b"a") == [b"again"]
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("defaults", [{"w": "2"}, {"r": "1", "w": "1"}])
+def test_a_deleted_table_also_frees_its_properties(defaults: dict[str, str]) -> None:
+    cluster = cluster_of()
+    for bucket, changes in ((b"", defaults), (TABLE, {"conflicts": "none"}), (b"locks", {"conflicts": "none"})):
+        done(cluster.call(partial(cluster.nodes[1].set_bucket, bucket, changes)))
+        cluster.until_steady()
+    write(cluster, TABLE, b"k", b"old")
+    delete(cluster, TABLE, b"locks")
+    cluster.run_until(lambda: not entries(cluster), "they are freed", step_ms=100)
+    assert list(cluster.nodes[1].buckets()) == [b"locks"] and not stored(cluster)
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("delay_ms", [0, 2, 4, 6, 8])
+def test_a_write_during_the_freeing_stays(delay_ms: int) -> None:
+    cluster = cluster_of()
+    delete(cluster, b"b")
+    until_closed(cluster)
+    cluster.world.run(delay_ms)
+    assert isinstance(write(cluster, b"b", b"k", b"v", 2), PutResult)
+    cluster.world.run(100)
+    assert found(cluster, b"b", 3) == [b"v"]
+
+
+def test_a_bucket_is_opened_if_the_member_that_closed_it_dies() -> None:
+    cluster = cluster_of()
+    delete(cluster, b"b")
+    until_closed(cluster)
+    cluster.kill(1)
+    assert isinstance(write(cluster, b"b", b"k", b"v", 2), PutResult)
+    assert entries(cluster, 2) == {b"b"}
+
+
+def test_nothing_is_freed_while_a_member_is_away() -> None:
+    cluster = cluster_of()
+    cluster.kill(3)
+    delete(cluster, b"b")
+    cluster.world.run(5_000)
+    assert entries(cluster) == {b"b"}
+
+
+def test_nothing_returns_from_a_snapshot_of_before_the_delete() -> None:
+    cluster = cluster_of()
+    for bucket in (b"b", b"other"):
+        write(cluster, bucket, b"k", b"old", w=3)
+    snapshot = dict(cluster.engines[3].data)
+    delete(cluster, b"b")
+    cluster.run_until(lambda: not entries(cluster), "it is freed", step_ms=100)
+    cluster.kill(3)
+    cluster.set_back(3, snapshot, machine_restarts=False)
+    cluster.come_back(3)
+    filling = cluster.nodes[3].filling
+    cluster.run_until(lambda: cluster.steady() and not filling.partitions, "it has caught up", step_ms=100)
+    assert (found(cluster, b"b", 3), found(cluster, b"other", 3), stored(cluster)) == ([], [b"old"], 3)

@@ -1,0 +1,16 @@
+"""The pages of a key belong to the bucket generation that a request names."""
+
+from __future__ import annotations
+
+from quorate.base.keyspace import ALL_BUCKETS, split_storage_key, stored_bucket
+from tests.unit.membership_cluster import MembershipCluster
+
+
+def test_a_staged_bucket_is_not_taken_for_the_live_one() -> None:
+    cluster = MembershipCluster(1)
+    node = cluster.nodes[1]
+    cluster.call(lambda reply: node.delete_buckets([ALL_BUCKETS], reply))
+    ids = cluster.call(lambda reply: node.change_bucket_generation(b"b", "stage", 0, reply)).document
+    live, staged = stored_bucket(b"b", ids["live"]), stored_bucket(b"b", ids["staged"])
+    found = [split_storage_key(node.pages(bucket, b"k").key)[1] for bucket in (b"b", live, staged)]
+    assert found == [live, live, staged]

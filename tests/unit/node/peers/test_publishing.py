@@ -1,0 +1,53 @@
+"""Published messages between nodes."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from quorate.base.limits import PUBLISHED_WAITING_BYTES_MAX
+from tests.unit.small_cluster import SmallCluster
+
+Received = dict[int, list[tuple[bytes, bytes, bool]]]
+
+
+def listening(cluster: SmallCluster) -> Received:
+    """What each node hands to its subscribers."""
+    received: Received = {number: [] for number in cluster.nodes}
+    for number, node in cluster.nodes.items():
+        node.on_published(partial(_receive, received[number]))
+    return received
+
+
+def _receive(found: list[tuple[bytes, bytes, bool]], channel: bytes, message: bytes, sharded: bool) -> None:
+    found.append((channel, message, sharded))
+
+
+def test_a_message_reaches_all_other_nodes_once_and_in_order() -> None:
+    cluster = SmallCluster()
+    received = listening(cluster)
+    cluster.nodes[1].publish(b"news", b"one", False)
+    cluster.nodes[1].publish(b"", b"two", True)
+    cluster.world.run(10)
+    expected = [(b"news", b"one", False), (b"", b"two", True)]
+    assert received == {1: [], 2: expected, 3: expected}
+
+
+def test_a_node_that_cannot_be_reached_misses_messages_and_others_do_not() -> None:
+    cluster = SmallCluster()
+    received = listening(cluster)
+    cluster.cut(1, 2)
+    cluster.nodes[1].publish(b"news", b"one", False)
+    cluster.heal()
+    cluster.world.run(10)
+    assert received == {1: [], 2: [], 3: [(b"news", b"one", False)]}
+    assert cluster.counter("published_messages_dropped") == 0
+
+
+def test_a_node_that_lags_misses_messages() -> None:
+    cluster = SmallCluster()
+    received = listening(cluster)
+    cluster.waiting_bytes[1, 2] = PUBLISHED_WAITING_BYTES_MAX + 1
+    cluster.nodes[1].publish(b"news", b"one", False)
+    cluster.world.run(10)
+    assert [len(messages) for messages in received.values()] == [0, 0, 1]
+    assert cluster.counter("published_messages_dropped") == 1

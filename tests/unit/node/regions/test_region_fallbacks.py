@@ -1,0 +1,32 @@
+"""While a bucket moves to another region, the nodes there do not yet know what they would replace."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate.node.store import Failure
+from tests.unit.filling_cluster import set_bucket
+from tests.unit.membership_cluster import MembershipCluster
+
+US, AP = (2, 5, 8), (3, 6, 9)
+
+
+@pytest.mark.extended
+def test_what_was_deleted_while_a_bucket_moved_does_not_return() -> None:
+    cluster = MembershipCluster(9, regions=["eu", "us", "ap"])
+    set_bucket(cluster, b"b", regions="ap")
+    cluster.until_steady()
+    cluster.put(AP[0], b"key", b"value")
+    cluster.in_haste = False  # So the plan stays at its first stage.
+    cluster.nodes[US[0]].set_bucket(b"b", {"regions": "us"}, lambda reply: None)
+    cluster.world.run(20)
+    for one in AP:
+        for other in cluster.nodes:
+            if other not in AP:
+                cluster.cut(one, other)
+    deleted = cluster.delete(US[0], b"key", None)
+    cluster.in_haste = True
+    cluster.heal()
+    cluster.until_steady()
+    assert isinstance(deleted, Failure) and deleted.kind == "unavailable"
+    assert cluster.values(US[0], b"key") == [b"value"]
