@@ -23,8 +23,10 @@ from statistics import median
 from scaling_figures import Simulated, keys_for_noise, noise_of_keys, noise_of_reader, noise_of_turns, spread
 from tests.unit.small_cluster import SmallCluster
 
-from quorate.node.messages import HintedRead, HintedWrite, Message, Read, ReadBatch, Write, WriteBatch
-from quorate.node.store import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, Write
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.node.batches.messages import ReadBatch, WriteBatch
+from quorate.node.messages import Message
 
 BUCKET = b"b"
 IN_FLIGHT_PER_NODE = 8

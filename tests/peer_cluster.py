@@ -9,7 +9,8 @@ from heapq import heappop, heappush
 
 from quorate.dynamo.ring.ring import Member
 from quorate.net.handshake import Credentials, Identity
-from quorate.node.messages import Candidacy, CandidacyReply, Message
+from quorate.node.membership.messages import Candidacy, CandidacyReply
+from quorate.node.messages import Message
 
 CLUSTER_ID = "c1" * 16
 SECRET = b"a long and random cluster secret"

@@ -18,8 +18,9 @@ from quorate.adapters.runtime.system import LoopScheduler, SystemClock
 from quorate.adapters.transport.tcp import TcpTransport
 from quorate.base.limits import FRAME_BYTES_MAX, MIB
 from quorate.base.ports import Transport
+from quorate.dynamo.quorum.messages import Read, ReadReply, Write, WriteReply
 from quorate.dynamo.ring.ring import Member
-from quorate.node.messages import Message, Read, ReadReply, Write, WriteReply
+from quorate.node.messages import Message
 from tests.faulty_transport import FaultyTransport
 from tests.free_ports import free_ports
 from tests.peer_cluster import RecordingHandler, SeededRng, credentials, make_identity, make_member

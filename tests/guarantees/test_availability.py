@@ -7,15 +7,20 @@ from typing import Any
 import msgspec
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.base.options import NodeOptions
 from quorate.dynamo.gossip.silence import SILENT_MS
+from quorate.dynamo.quorum.messages import HintedWrite, Write, WriteReply
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import default_properties
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.record_types import Ballot
+from quorate.net.messages import Status
 from quorate.net.requests import AGED_TURNS, TICK_MS
-from quorate.node.messages import Candidacy, HintedWrite, Message, StandingAsk, StandingReply, Status, Write, WriteReply
-from quorate.node.store import Admin, Failure, GetRequest, GetResult, MembershipChange, PutRequest, PutResult
+from quorate.node.membership.messages import Candidacy, StandingAsk, StandingReply
+from quorate.node.messages import Message
+from quorate.node.store import Admin, MembershipChange
 from tests.guarantees.support.links import ABOUT_RINGS
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import SmallCluster

@@ -6,16 +6,18 @@ from itertools import chain
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.limits import EXCHANGE_BYTES_MAX, EXCHANGE_RECORD_BYTES_MAX, MIB, RECORD_BYTES_MAX
 from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum import replica
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.repair import exchange as exchange_module
 from quorate.dynamo.repair import exchange_responder
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Record, Sibling
 from quorate.node.listing import listing
 from quorate.node.messages import Message
-from quorate.node.store import Failure, GetResult, KeysPage, KeysRequest, PutResult
+from quorate.node.store import KeysPage, KeysRequest
 from tests.unit.exchange_cluster import damage, exchange, held, plant, record_of
 from tests.unit.small_cluster import SmallCluster, Wire
 

@@ -18,9 +18,9 @@ from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.metadata import ClusterMetadata, to_value
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import StagedRing
+from quorate.node.membership.messages import CandidacyReply
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.secrets import ClusterSecret
-from quorate.node.messages import CandidacyReply
 from quorate.node.users.users import User
 from quorate.server.cluster.cluster_file import (
     found_cluster,

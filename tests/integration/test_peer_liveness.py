@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from quorate.base.limits import MIB, PEER_OUTPUT_BYTES_MAX, PEER_SILENCE_TIMEOUT_MS
+from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.net.codec import PING
-from quorate.node.messages import Write, WriteReply
 from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members, started
 
 pytestmark = pytest.mark.integration

@@ -18,6 +18,7 @@ from quorate.adapters.transport.candidate_proof import public_key
 from quorate.adapters.transport.tls import channel_of, make_tls
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.limits import PEER_DIAL_BACK_INTERVAL_MS, PEER_PING_INTERVAL_MS, PEER_SILENCE_TIMEOUT_MS
+from quorate.dynamo.quorum.messages import WriteReply
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.create import create_ring
 from quorate.dynamo.ring.metadata import ClusterMetadata, of_value, to_value
@@ -26,9 +27,9 @@ from quorate.dynamo.ring.transition import Departed, staged
 from quorate.net.codec import encode_messages
 from quorate.net.framing import frame_header
 from quorate.net.handshake import CANDIDATE, Handshake, HandshakeRefused, Identity, Refusal, RefusalCode, Role
+from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.secrets import ClusterSecret, id_of_key
-from quorate.node.messages import Candidacy, CandidacyReply, WriteReply
 from tests.peer_cluster import (
     CLUSTER_ID,
     SECRET,

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 
 from quorate.adapters.transport.tls import CertificateFiles, make_tls
 from quorate.base.errors import StartupError
-from quorate.node.messages import Write, WriteReply
+from quorate.dynamo.quorum.messages import Write, WriteReply
 from tests.peer_cluster import credentials
 from tests.transport_peers import TLS, WAIT_SECONDS, Peer, RawPeer, members, started
 

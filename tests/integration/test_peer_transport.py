@@ -16,7 +16,8 @@ from quorate.adapters.transport.peer_history import OnceLog
 from quorate.adapters.transport.tcp import TcpTransport
 from quorate.base.errors import StartupError
 from quorate.base.limits import FRAME_BYTES_MAX, MIB, RECONNECT_DELAY_MAX_MS, RECONNECT_DELAY_MIN_MS
-from quorate.node.messages import Message, Write, WriteReply
+from quorate.dynamo.quorum.messages import Write, WriteReply
+from quorate.node.messages import Message
 from tests.faulty_transport import FaultyTransport
 from tests.peer_cluster import ManualTime, make_member
 from tests.transport_peers import Peer, members, started

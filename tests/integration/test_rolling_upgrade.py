@@ -18,12 +18,12 @@ pytestmark = pytest.mark.integration
 
 NEXT_VERSION = """
 import sys
-from quorate.core import feature_level
+from quorate.base import feature_level
 feature_level.FEATURE_LEVEL_MAX += 1
 
 from functools import reduce
 from operator import or_
-from quorate.core import messages
+from quorate.node import messages
 
 class Write(messages.Write, frozen=True, tag=1):
     added: str = "by the next version"

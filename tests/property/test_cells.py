@@ -14,6 +14,7 @@ import pytest
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import CELLS_BYTES_MAX
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.context import decode_context, encode_context
 from quorate.dynamo.versions.dotted_version_vectors import change_lifetime, context_of, sync, update
 from quorate.dynamo.versions.record import (
@@ -40,7 +41,7 @@ from quorate.node.crdt.sums import (
     with_marks,
 )
 from quorate.node.crdt.writes import CellWrite
-from quorate.node.store import GetResult, got
+from quorate.node.store import got
 from quorate.node.tombstones.rules import collected
 from tests.sampling import first_of
 

@@ -11,7 +11,7 @@ from quorate.dynamo.versions.record import encode_record
 from quorate.dynamo.versions.record_types import Cell, Record
 from quorate.node.crdt.edits import edited, edits_between
 from quorate.node.crdt.elements import SET
-from quorate.node.messages import EDITS_MAX
+from quorate.node.crdt.messages import EDITS_MAX
 from tests.sampling import examples
 
 ACTOR = 1 << 48

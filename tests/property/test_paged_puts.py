@@ -14,6 +14,8 @@ from hypothesis import strategies as st
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import key_hash, storage_key
 from quorate.base.steps import finished
+from quorate.dynamo.quorum.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.quorum.second_round import told
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
@@ -21,17 +23,17 @@ from quorate.dynamo.versions.new_versions import Coordinated
 from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record
 from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.dynamo.versions.write_rules import Rules
+from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt.changes import Change
 from quorate.node.crdt.merge import unseen_cells
 from quorate.node.crdt.missed_writes import replies_of
 from quorate.node.crdt.sums import marks_in
-from quorate.node.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL, NO_PREVIOUS
 from quorate.node.pages import layout
 from quorate.node.pages.conflicts import Contest, contest_if_paged, telling
 from quorate.node.pages.partial_records import RecordWrite
 from quorate.node.pages.replica.paged_puts import PagedPuts
 from quorate.node.pages.selections import LongSelection
-from quorate.node.store import PutRequest, got
+from quorate.node.store import got
 from tests.property.paged_records import FANOUT, replicas, writes
 from tests.sampling import examples
 from tests.unit.small_cluster import SmallCluster

@@ -24,10 +24,11 @@ from quorate.base.limits import (
     PEER_PING_INTERVAL_MS,
     PEER_SILENCE_TIMEOUT_MS,
 )
+from quorate.dynamo.quorum.messages import Read, ReadReply, Write, WriteReply
 from quorate.net.codec import encode_messages
 from quorate.net.framing import FrameReader
 from quorate.net.handshake import Handshake, HandshakeRefused, Role
-from quorate.node.messages import Message, Read, ReadReply, Write, WriteReply
+from quorate.node.messages import Message
 from tests.peer_cluster import credentials, make_identity
 from tests.property.peer_endpoint import MEMBERS, Endpoint, dialing_peer, frame, mutations
 from tests.sampling import examples

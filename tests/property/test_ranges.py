@@ -12,8 +12,9 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from quorate.dynamo.quorum import replica
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.listing import listing
-from quorate.node.store import KeysPage, KeysRequest, PutResult
+from quorate.node.store import KeysPage, KeysRequest
 from tests.property.record_states import DEAD, LIVE, STATES
 from tests.sampling import examples
 from tests.unit.exchange_cluster import plant

@@ -6,22 +6,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.base.limits import CONTENT_TYPE_BYTES_MAX, CONTEXT_ENTRIES_MAX, KEY_BYTES_MAX
+from quorate.dynamo.quorum.messages import ForwardPut, ForwardReply, HintedWrite, Write
+from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.record import Context, Sibling
 from quorate.dynamo.versions.record_types import Ballot
 from quorate.net.codec import encode_messages, weigh
-from quorate.node.messages import (
-    ForwardPut,
-    ForwardReply,
-    HintedWrite,
-    Message,
-    PartialWrite,
-    RegisterAccept,
-    RegisterAsk,
-    RegisterReply,
-    Write,
-)
-from quorate.node.store import GetResult, PutRequest
+from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
+from quorate.node.crdt.messages import PartialWrite
+from quorate.node.messages import Message
 from tests.sampling import examples
 
 MOST = (1 << 64) - 1

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from quorate.node.store import Admin, Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.node.store import Admin
 from quorate_testing.sim.run import SimOptions, Simulation
 
 BUCKET = b"carts"

@@ -11,7 +11,9 @@ from typing import Any
 
 import pytest
 
-from quorate.node.store import Admin, Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.node.store import Admin
 from tests.simulation.story import BUCKET, Story
 from tests.simulation.tiers import tiers
 

@@ -9,7 +9,9 @@ import pytest
 
 from quorate.base.limits import PEER_PING_INTERVAL_MS, PEER_SILENCE_TIMEOUT_MS
 from quorate.dynamo.ring.transition import Departed
-from quorate.node.messages import Candidacy, CandidacyReply, Message, StatusRequest
+from quorate.node.membership.messages import Candidacy, CandidacyReply
+from quorate.node.messages import Message
+from quorate.node.reports.messages import StatusRequest
 from quorate_testing.sim.clocks import MachineClock
 from quorate_testing.sim.layout import Layout, make_ring
 from quorate_testing.sim.loop import Process, VirtualLoop

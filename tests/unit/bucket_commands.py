@@ -6,11 +6,13 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.node.restore.merged_records import merged_records
-from quorate.node.store import Admin, Failure, PutRequest, RestoredRecord
+from quorate.node.store import Admin, RestoredRecord
 from quorate.storage.envelope import unpack
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.record import Record, decode_record
 from quorate.node.crdt.changes import ADD, ASSIGN, REMOVE, Change
 from quorate.node.crdt.elements import COUNTER, HASH, SET, values
-from quorate.node.store import Failure, GetResult, PutRequest, PutResult
 from tests.unit.small_cluster import SmallCluster
 
 TIMEOUT_MS = 1_000

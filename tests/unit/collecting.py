@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from quorate.base.options import NodeOptions
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.net.waits import run
-from quorate.node.store import GetResult, PutResult
 from tests.unit.small_cluster import SmallCluster
 
 QUIET_MS = 10_000

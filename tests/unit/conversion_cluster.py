@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import COUNTER
-from quorate.node.messages import HoldsAsk, Message
-from quorate.node.store import Admin, GetResult, PutResult
+from quorate.node.messages import Message
+from quorate.node.store import Admin
+from quorate.node.tombstones.messages import HoldsAsk
 from tests.unit.membership_cluster import MembershipCluster
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import SORTED_SET, score_of
 from quorate.node.messages import Message
-from quorate.node.store import PutRequest, PutResult
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.paged_cluster import client
 

@@ -9,13 +9,15 @@ import msgspec
 
 from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.repair.anti_entropy import AntiEntropy
 from quorate.dynamo.repair.exchange import ExchangeFigures
+from quorate.dynamo.repair.messages import LeafKeys, LeafKeysReply, TreeRoots, TreeRootsReply
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling, decode_record, encode_record
 from quorate.net.waits import run
-from quorate.node.messages import LeafKeys, LeafKeysReply, Message, TreeRoots, TreeRootsReply, Write, WriteReply
+from quorate.node.messages import Message
 from quorate.storage.envelope import digest_of, pack, unpack
 from tests.unit.small_cluster import SmallCluster
 

@@ -12,8 +12,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from quorate.base.errors import CallerError, WrongType
+from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, canonical_name
 from quorate.base.limits import CLOCK_SKEW_MAX_MS, GRACE_DEFAULT_MS
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketTable
 from quorate.dynamo.ring.ring import Member, Ring
 from quorate.dynamo.versions.dotted_version_vectors import change_lifetime, context_of, live_siblings, update
@@ -26,17 +28,12 @@ from quorate.node.restore.merged_backups import Source
 from quorate.node.store import (
     NO_REMEDY,
     Admin,
-    Failure,
-    GetRequest,
-    GetResult,
     HistoryBounds,
     KeysPage,
     KeysRequest,
     LifetimeRequest,
     LifetimeResult,
     MembershipChange,
-    PutRequest,
-    PutResult,
     Remedy,
     RestoredRecord,
     RotationStep,

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.repair.bootstrap import FILLING_KEY
-from quorate.node.store import PutResult
 from tests.unit.small_cluster import SmallCluster
 
 KEYS = [b"k%d" % index for index in range(20)]

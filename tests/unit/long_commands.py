@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.node.pages.page_set import PageSet
-from quorate.node.store import Failure, PutRequest, PutResult
 from tests.unit.cluster_client import ClusterClient
 from tests.unit.small_cluster import SmallCluster
 

@@ -8,15 +8,18 @@ from typing import Any
 
 import msgspec
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.metadata import of_value
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import Stage, StagedRing
+from quorate.node.membership.messages import Candidacy, CandidacyReply, StandingReply
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.plans.driver import UNASKED
-from quorate.node.messages import Candidacy, CandidacyReply, Message, StandingReply
-from quorate.node.store import Admin, Failure, GetResult, MembershipChange, PutResult
+from quorate.node.messages import Message
+from quorate.node.store import Admin, MembershipChange
 from tests.unit.small_cluster import SmallCluster, member
 from tests.unit.tree_twin import differing, digests_in
 

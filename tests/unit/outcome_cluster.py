@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import Context
 from quorate.node.messages import Message
-from quorate.node.store import Failure, GetResult, PutResult
 from tests.unit.cluster_client import session_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import command

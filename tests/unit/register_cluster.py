@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record_types import Ballot
+from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.node.consensus.register_store import RegisterStore
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import COUNTER
-from quorate.node.messages import Message, RegisterAccept, RegisterAsk, RegisterReply
-from quorate.node.store import GetResult, PutRequest
+from quorate.node.messages import Message
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster

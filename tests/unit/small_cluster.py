@@ -11,9 +11,11 @@ from typing import Any
 import msgspec
 
 from quorate.base import node_ports
+from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketTable, copies_for, table_with
 from quorate.dynamo.ring.create import create_ring
 from quorate.dynamo.ring.metadata import ClusterMetadata, to_value
@@ -27,7 +29,6 @@ from quorate.node.membership.plans.succession import hosts_of
 from quorate.node.membership.secrets import ClusterSecret
 from quorate.node.messages import Message
 from quorate.node.node import Node
-from quorate.node.store import Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.storage.envelope import unpack
 from tests.unit.small_machine import DictEngine, Ports, World
 

@@ -8,7 +8,9 @@ from functools import partial
 from typing import Any
 from urllib.parse import unquote_to_bytes
 
-from quorate.node.messages import PartialWrite, TakeNotice, Write
+from quorate.dynamo.quorum.messages import Write
+from quorate.node.crdt.messages import PartialWrite
+from quorate.node.leases.messages import TakeNotice
 from tests.unit.redis_cluster import AP, EU, US, Regions, TaggedCluster, on_key, send
 from tests.unit.resp_session import Session
 

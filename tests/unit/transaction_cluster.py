@@ -8,9 +8,9 @@ from typing import Any
 
 from hiredis import ReplyError
 
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record_types import Pending
-from quorate.node.store import PutRequest
 from tests.unit.cluster_client import server_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import FakeTransport, command, parse_replies

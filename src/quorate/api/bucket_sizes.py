@@ -6,10 +6,11 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, stored_bucket
 from quorate.base.steps import Wait, run
 from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
-from quorate.node.store import ClusterAdmin, Failure
+from quorate.node.store import ClusterAdmin
 from quorate.node.users.users import Account
 
 

@@ -38,7 +38,7 @@ WINDOW_MS: Final = 10_000.0
 QUANTILES: Final = {"p50": 0.5, "p99": 0.99, "p999": 0.999}
 
 GET_RESULTS: Final = ("ok", "siblings", "not_found", "caller", "unavailable", "overloaded", "unknown")
-"""How gets end: one value, several, none; or a `node.store.Failure` of that kind."""
+"""How gets end: one value, several, none; or a `base.failure.Failure` of that kind."""
 PUT_RESULTS: Final = ("ok", "caller", "unavailable", "overloaded", "unknown")
 
 

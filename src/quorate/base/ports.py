@@ -19,7 +19,8 @@ import msgspec
 from quorate.base.errors import StorageError
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import Departed
-from quorate.node.messages import Candidacy, CandidacyReply, Message
+from quorate.node.membership.messages import Candidacy, CandidacyReply
+from quorate.node.messages import Message
 
 
 class Clock(Protocol):

@@ -1,5 +1,5 @@
 """Keeps the requests and results of `quorate.core.store` importable."""
 
-from quorate.node.store import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 
 __all__ = ["GetRequest", "GetResult", "PutRequest", "PutResult"]

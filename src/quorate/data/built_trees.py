@@ -13,11 +13,13 @@ from typing import Final, TypeVar
 
 from quorate.base import steps
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.limits import MIB
 from quorate.data import paged_reads, slices
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session
+from quorate.dynamo.quorum.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import Cell, Cells, CellValue, VersionVector
 from quorate.node.crdt.elements import assigned_again
 from quorate.node.pages import layout, tree
@@ -26,7 +28,6 @@ from quorate.node.pages.long_edits import LongEdit
 from quorate.node.pages.members import PagedMembers
 from quorate.node.pages.page_set import Row
 from quorate.node.pages.partial_records import refuse_oversized_pages
-from quorate.node.store import Collection, Failure, GetResult
 
 T = TypeVar("T")
 

@@ -16,6 +16,7 @@ from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.types import cells, generic
 from quorate.data.types.streams.stored import ID_MAX, Stream, id_text, parse_id
+from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.record import Context
 from quorate.dynamo.versions.record_types import CellValue, VersionVector
 from quorate.node.crdt.changes import (
@@ -34,7 +35,6 @@ from quorate.node.crdt.changes import (
 from quorate.node.crdt.elements import COUNTER, HYPERLOGLOG, LIST, SORTED_SET, STREAM, score_of, value_of, values
 from quorate.node.crdt.hyperloglog import estimate, registers_of
 from quorate.node.pages.members import Members
-from quorate.node.store import GetResult, PutRequest
 
 
 class Row(NamedTuple):

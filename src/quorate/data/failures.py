@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.node.store import Failure
+from quorate.base.failure import Failure
 
 NOT_SERVING: Final = Failure("unavailable", "nothing was done: this node is not serving; ask another")
 CHANGING_KIND: Final = Failure("unavailable", "nothing was done: the bucket is changing to conflicts=none; try again")

@@ -10,16 +10,18 @@ from msgspec.structs import replace
 
 from quorate.base import steps
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, LISTED_READS_MAX, RANGE_BYTES_MAX
 from quorate.data import paged_reads
 from quorate.data.fan_out import for_each
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.node.indexes import feed_protocol
 from quorate.node.indexes.declarations import feed_in
 from quorate.node.indexes.feed_protocol import NO_FEED, NOW, START_AGAIN, Cursor, FeedList, FeedRequest
-from quorate.node.store import Failure, GetResult, Store
+from quorate.node.store import Store
 
 REPLACED: Final = f"the bucket was deleted or replaced, or the cursor is from another feed. {START_AGAIN}"
 _FIRST_READS: Final = 8

@@ -15,16 +15,18 @@ from xxhash import xxh3_64_digest
 
 from quorate.base import steps
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, LIST_PAGE_MS, LISTED_READS_MAX, RANGE_BYTES_MAX
 from quorate.data import paged_reads
 from quorate.data.fan_out import for_each
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.node.indexes.declarations import Index, named
 from quorate.node.indexes.queries import TERM_BYTES_MAX, EntriesPage, EntriesRequest, Entry, Span
 from quorate.node.indexes.terms import TEXT_BYTES_MAX, shown_terms, term_of
-from quorate.node.store import Failure, GetResult, KeysPage, Store
+from quorate.node.store import KeysPage, Store
 
 OTHER_QUERY: Final = (
     "the cursor is not from this query, or the bucket or its index was replaced. Start again without a cursor"

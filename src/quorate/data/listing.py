@@ -11,6 +11,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, split_name
 from quorate.base.limits import COMMAND_BYTES_MAX, LIST_PAGE_KEYS_MAX
 from quorate.data.fan_out import for_each
@@ -18,7 +19,7 @@ from quorate.data.key_patterns import KeyPattern
 from quorate.data.session import Failed, Session
 from quorate.data.tables import protection
 from quorate.data.types import generic
-from quorate.node.store import Failure, PutRequest
+from quorate.dynamo.quorum.requests import PutRequest
 
 Drop = Callable[[list[bytes]], Awaitable[bool]]
 """Deletes whole buckets. False: that is not possible now, and nothing was done."""

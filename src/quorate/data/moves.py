@@ -19,16 +19,17 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from quorate.base import steps
+from quorate.base.failure import Failure
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.data.keys import Key, require_lasting_kind, require_writable
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically_if_possible
+from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.record_types import Cells
 from quorate.node.crdt import seen
 from quorate.node.crdt.changes import CLAIM_SOURCE, CLAIM_TARGET, RELEASE, REMOVE_SEEN, WITHDRAW, Change
 from quorate.node.crdt.elements import COUNTER, assigned_again
 from quorate.node.pages.adoption import HAS_CHANGED, Adoption
-from quorate.node.store import Failure, GetResult, PutRequest, PutResult
 
 T = TypeVar("T")
 

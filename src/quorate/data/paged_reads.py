@@ -14,16 +14,18 @@ from msgspec.structs import replace
 
 from quorate.base import steps
 from quorate.base.errors import CallerError, StorageError
+from quorate.base.failure import Failure
 from quorate.base.limits import CELLS_BYTES_MAX, CELLS_MAX, COLLECTION_READ_BYTES_MAX
 from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
 from quorate.data.typed_values import as_sibling
+from quorate.dynamo.quorum.requests import Collection, GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.record_types import Cell, Cells
 from quorate.node.pages.layout import paged_in, roots_of
 from quorate.node.pages.members import ONE_VALUE_BYTES_MAX, TOO_LARGE_FOR_ONE_VALUE, TOO_MUCH, Members, PagedMembers
 from quorate.node.pages.missing import PagesMissing
-from quorate.node.store import Collection, Failure, GetResult, KeysPage, KeyStore, PutRequest, PutResult
+from quorate.node.store import KeysPage, KeyStore
 
 T = TypeVar("T")
 

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from quorate.base import steps
 from quorate.base.errors import CallerError, WrongType
+from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.data.database import Database
@@ -27,24 +28,13 @@ from quorate.data.failures import Failed as Failed  # noqa: PLC0414
 from quorate.data.keys import Key, require_streams
 from quorate.data.rights import Need, require
 from quorate.data.transactions.workspace import Workspace
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.crdt.changes import NO_MARKS, REMOVE, writes_stream
 from quorate.node.pages.selections import BEING_SELECTED
-from quorate.node.store import (
-    Failure,
-    GetRequest,
-    GetResult,
-    KeysPage,
-    KeysRequest,
-    KeyStore,
-    LifetimeRequest,
-    LifetimeResult,
-    MovedCopy,
-    PutRequest,
-    PutResult,
-)
+from quorate.node.store import KeysPage, KeysRequest, KeyStore, LifetimeRequest, LifetimeResult, MovedCopy
 from quorate.node.users.users import EVERYTHING, Account
 
 T = TypeVar("T")

@@ -8,16 +8,18 @@ from typing import TypeVar, cast
 
 from quorate.base import steps
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.limits import RANGE_BYTES_MAX
 from quorate.data import paged_reads, typed_parts
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
 from quorate.data.typed_values import siblings_of
+from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.versions.record import Cells, Sibling
 from quorate.node.pages.members import TOO_LARGE_FOR_ONE_VALUE, Members
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
-from quorate.node.store import Failure, GetRequest, GetResult, KeyStore
+from quorate.node.store import KeyStore
 from quorate.node.transactions.snapshots import Entry, Place, Snapshot
 
 T = TypeVar("T")

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import is_same_key
 from quorate.base.limits import MIB
 from quorate.data import paged_reads, slices
@@ -29,13 +30,13 @@ from quorate.data.typed_values import as_typed_put, is_typed, siblings_of
 from quorate.data.types import cells as collections
 from quorate.data.types.cells import WRONG_TYPE
 from quorate.data.types.streams.stored import ENTRIES, HEAD
+from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.record import Cell, Cells, Context, Sibling
 from quorate.node.crdt.changes import CONTINUED, NOT_CONTINUED, Change, only_if_continued
 from quorate.node.crdt.elements import EXPIRY, LIST, STREAM
 from quorate.node.pages import layout
 from quorate.node.pages.members import Members
 from quorate.node.retries.operations import FOREIGN_CONTEXT, FORGOTTEN
-from quorate.node.store import Failure, GetResult, PutRequest
 
 _PART_MEMBERS: Final = 4_096
 _PART_BYTES: Final = MIB

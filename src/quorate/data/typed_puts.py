@@ -23,6 +23,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
 from quorate.base.limits import KIB
 from quorate.data import paged_reads, slices
@@ -30,12 +31,12 @@ from quorate.data.failures import Failed
 from quorate.data.session import Session
 from quorate.data.typed_values import as_sibling, as_typed_put
 from quorate.data.types.streams.stored import HEAD
+from quorate.dynamo.quorum.requests import FIRST_ATTEMPT, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Cells, Context
 from quorate.node.crdt.changes import IF_UNCHANGED
 from quorate.node.retries.operations import AGE_ASSUMED, FORGOTTEN, age_of
-from quorate.node.store import FIRST_ATTEMPT, Failure, GetResult, PutRequest, PutResult
 
 _EXPIRY_SLACK_MS: Final = 5_000
 """A ttl is rounded to seconds, and counts from the arrival of its attempt."""

@@ -23,6 +23,7 @@ from quorate.data import long_json
 from quorate.data.keys import STREAMS_NEED, check_cell_name
 from quorate.data.lifetimes import expiry_after
 from quorate.data.types.streams import documents as streams
+from quorate.dynamo.quorum.requests import Collection, GetResult, PutRequest
 from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.versions.record import Sibling
 from quorate.dynamo.versions.record_types import Cells, CellValue
@@ -41,7 +42,6 @@ from quorate.node.crdt.elements import (
     values,
 )
 from quorate.node.crdt.hyperloglog import REGISTER_MAX, REGISTERS, estimate
-from quorate.node.store import Collection, GetResult, PutRequest
 
 MEDIA_TYPES: Final = {
     HASH: "application/vnd.quorate.hash+json",

@@ -21,9 +21,16 @@ from quorate.base.keyspace import is_storage_key
 from quorate.base.limits import MEMBERS_MAX
 from quorate.base.ports import Clock
 from quorate.base.ranges import CLOCKS_APART_MAX_MS
+from quorate.dynamo.quorum.messages import ForwardPut, HintedRead, HintedWrite
+from quorate.dynamo.repair.messages import FillKeys, LeafKeys, LeafKeysReply, TreeRoots, TreeRootsReply, TreeSums
 from quorate.dynamo.ring.metadata import of_value
 from quorate.dynamo.ring.view import ClusterView
+from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, WatchKey
 from quorate.node.crdt.changes import are_possible
+from quorate.node.crdt.messages import ReadAfterPuts
+from quorate.node.leases.messages import ReceiptsAsk, ReceiptsWrite, TurnAsk
+from quorate.node.listing.messages import Scan, ScanReply
+from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.membership.paxos.protocol import (
     Accept,
     Announcement,
@@ -33,40 +40,11 @@ from quorate.node.membership.paxos.protocol import (
     Refusal,
     RingValue,
 )
-from quorate.node.messages import (
-    Candidacy,
-    CandidacyReply,
-    Collect,
-    CollectAsk,
-    CollectReply,
-    EndingsAsk,
-    FarWrite,
-    FillKeys,
-    ForwardPut,
-    HintedRead,
-    HintedWrite,
-    HoldsAsk,
-    HoldsReply,
-    Introduction,
-    IntroductionReply,
-    LeafKeys,
-    LeafKeysReply,
-    PagesAsk,
-    PagesOffer,
-    PagesPush,
-    ReadAfterPuts,
-    ReceiptsAsk,
-    ReceiptsWrite,
-    RegisterAccept,
-    RegisterAsk,
-    Scan,
-    ScanReply,
-    TreeRoots,
-    TreeRootsReply,
-    TreeSums,
-    TurnAsk,
-    WatchKey,
-)
+from quorate.node.pages.messages import PagesAsk, PagesOffer, PagesPush
+from quorate.node.peers.messages import Introduction, IntroductionReply
+from quorate.node.regions.messages import FarWrite
+from quorate.node.retries.messages import EndingsAsk
+from quorate.node.tombstones.messages import Collect, CollectAsk, CollectReply, HoldsAsk, HoldsReply
 from quorate.node.tombstones.stamps import number_of, time_of
 
 Check = Callable[[Any], None]

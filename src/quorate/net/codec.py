@@ -20,34 +20,19 @@ from quorate.base.limits import (
     KIB,
     PEER_OUTPUT_BYTES_MAX,
 )
+from quorate.dynamo.quorum.messages import ForwardPut, ForwardReply, HintedWrite, Read, ReadReply, Write, WriteReply
+from quorate.dynamo.quorum.requests import GetResult
+from quorate.dynamo.repair.messages import LeafKeysReply, WriteBlock
 from quorate.dynamo.versions.record import Cell
 from quorate.net.framing import BODY_BYTES_MAX, Body
+from quorate.node.batches.messages import ReadBatch, ReadBatchReply, WriteBatch, WriteBatchReply
+from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.node.crdt.changes import Change
-from quorate.node.messages import (
-    Edit,
-    FarWrite,
-    ForwardPut,
-    ForwardReply,
-    HintedWrite,
-    LeafKeysReply,
-    Message,
-    PagesPush,
-    PartialWrite,
-    Published,
-    Read,
-    ReadBatch,
-    ReadBatchReply,
-    ReadReply,
-    RegisterAccept,
-    RegisterAsk,
-    RegisterReply,
-    Write,
-    WriteBatch,
-    WriteBatchReply,
-    WriteBlock,
-    WriteReply,
-)
-from quorate.node.store import GetResult
+from quorate.node.crdt.messages import Edit, PartialWrite
+from quorate.node.messages import Message
+from quorate.node.pages.messages import PagesPush
+from quorate.node.peers.messages import Published
+from quorate.node.regions.messages import FarWrite
 
 LIGHT_BYTES: Final = 5 * KIB
 """More than a message takes on the wire beside its body (its numbers, and a key), list header included."""

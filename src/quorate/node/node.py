@@ -16,20 +16,44 @@ from msgspec.structs import replace
 
 from quorate import __version__
 from quorate.base.errors import CallerError, PeerError, StorageError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, check_bucket_name, check_key, storage_key
 from quorate.base.measures import Measures
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import Cause, Fence
 from quorate.dynamo.gossip.health import Health
+from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.handoff import Handoff
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.get_operation import GetReply
 from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.quorum.messages import (
+    Contested,
+    ForwardGet,
+    ForwardPut,
+    ForwardReply,
+    HintedRead,
+    HintedWrite,
+    Read,
+    ReadReply,
+    Write,
+    WriteReply,
+)
 from quorate.dynamo.quorum.replica import Replica
+from quorate.dynamo.quorum.requests import GetRequest, PutReply, PutRequest
 from quorate.dynamo.repair.anti_entropy import AntiEntropy
 from quorate.dynamo.repair.bootstrap import Filling
 from quorate.dynamo.repair.exchange_responder import ExchangeResponder
+from quorate.dynamo.repair.messages import (
+    FillKeys,
+    LeafKeys,
+    LeafKeysReply,
+    TreeRoots,
+    TreeRootsReply,
+    TreeSums,
+    TreeSumsReply,
+)
 from quorate.dynamo.repair.trees import Trees
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.ring import Member
@@ -46,20 +70,25 @@ from quorate.node.consensus.settling import Settling
 from quorate.node.consensus.votes import RegisterVotes
 from quorate.node.crdt import open_puts
 from quorate.node.crdt.early_results import Forwarder
+from quorate.node.crdt.messages import EarlyResult, PartialWrite, ReadAfterPuts
 from quorate.node.expiry.forward import serve_forwarded
+from quorate.node.expiry.messages import ForwardLifetime
 from quorate.node.indexes.service import IndexService
 from quorate.node.listing.live_listing import list_page
+from quorate.node.listing.messages import Scan, ScanReply
 from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.membership.paxos.confirmation import confirm_ring
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.service import RingService
-from quorate.node.messages import Contested, PartialWrite
+from quorate.node.pages.messages import PagesPush
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.replica.collector import PageCollector
 from quorate.node.pages.replica.transfer import PageTransfer
 from quorate.node.peers.introductions import Introductions
 from quorate.node.peers.known_incarnations import Incarnations
+from quorate.node.peers.messages import Introduction, IntroductionReply, StoreState
 from quorate.node.peers.newcomers import Newcomers
 from quorate.node.peers.publishing import Publishing
 from quorate.node.peers.stopping import OrderlyStop
@@ -67,26 +96,16 @@ from quorate.node.regions.moved_copies import MovedCopy, begin_move
 from quorate.node.reports.bucket_census import BucketCensus
 from quorate.node.reports.inspection import Inspection
 from quorate.node.reports.key_count import KeyCount
+from quorate.node.reports.messages import StatusReply, StatusRequest
 from quorate.node.reports.readiness import Readiness
 from quorate.node.reports.repair_on_demand import Repair
 from quorate.node.reports.staleness.service import Staleness
 from quorate.node.restore.block_writes import BlockWrites
 from quorate.node.restore.restoring import Restoring
-from quorate.node.store import (
-    NO_REMEDY,
-    Admin,
-    Failure,
-    GetRequest,
-    HistoryBounds,
-    KeysPage,
-    KeysRequest,
-    MembershipChange,
-    PutReply,
-    PutRequest,
-    Remedy,
-)
+from quorate.node.store import NO_REMEDY, Admin, HistoryBounds, KeysPage, KeysRequest, MembershipChange, Remedy
 from quorate.node.tombstones.collector import TombstoneCollector
 from quorate.node.tombstones.held_keys import HeldKeys
+from quorate.node.tombstones.messages import Collect, CollectAsk, CollectReply, HoldsAsk, HoldsReply
 from quorate.node.tombstones.missed_collections import MissedCollections
 from quorate.node.tombstones.sweep import Sweep
 from quorate.node.transactions.backup_pause import BackupPause
@@ -272,7 +291,7 @@ class Node:
         self.peers.requests.on_disconnected(member)
         self._committer.watches.on_disconnected(member)
 
-    def on_candidacy(self, message: messages.Candidacy, answer: Callable[[messages.CandidacyReply], None]) -> None:
+    def on_candidacy(self, message: Candidacy, answer: Callable[[CandidacyReply], None]) -> None:
         self.ring_service.candidates.on_candidacy(message, answer)
 
     def on_removed(self, reason: str) -> None:
@@ -436,10 +455,10 @@ class Node:
 
     # --- inside ---
 
-    def _state(self) -> messages.StoreState:
+    def _state(self) -> StoreState:
         empty = self.storage.trees.empty() and not self.storage.hints.by_home
         stamps, wall_ms = self.storage.stamps.stamps, self.ports.clock.wall_ms()
-        return messages.StoreState(empty, stamps, self.handoff.owes(), self.view.version, wall_ms)
+        return StoreState(empty, stamps, self.handoff.owes(), self.view.version, wall_ms)
 
     def _end(self, reason: str) -> None:
         """Its process ends for the same reason, and logs it."""
@@ -539,42 +558,42 @@ class Node:
         on_reply = self.peers.dispatch.on_reply
         replica, inspection, exchanges = self.replica, self.inspection, self.exchanges
         handlers: dict[type, Handler] = {
-            messages.Write: replica.on_write,
+            Write: replica.on_write,
             PartialWrite: replica.on_partial_write,
-            messages.PagesPush: replica.on_pages_push,
-            messages.EarlyResult: partial(replica.on_early_result, on_reply),
-            messages.Read: replica.on_read,
-            messages.ReadAfterPuts: partial(open_puts.on_read, self.coordinator, replica.on_read),
-            messages.HintedWrite: replica.on_hinted_write,
-            messages.HintedRead: replica.on_hinted_read,
+            PagesPush: replica.on_pages_push,
+            EarlyResult: partial(replica.on_early_result, on_reply),
+            Read: replica.on_read,
+            ReadAfterPuts: partial(open_puts.on_read, self.coordinator, replica.on_read),
+            HintedWrite: replica.on_hinted_write,
+            HintedRead: replica.on_hinted_read,
             **Acceptor(self.ports, self.fence, self.view, self.rings, self.storage).handlers(on_reply),
             **self.register_votes.handlers(),
-            messages.Probe: self.peers.on_probe,
-            messages.Introduction: lambda member, message, age_ms: self.introductions.on_introduction(member, message),
-            messages.IntroductionReply: on_reply,
-            messages.CollectAsk: self.collector.on_ask,
-            messages.Collect: self.collector.on_collect,
-            messages.CollectReply: on_reply,
-            messages.TreeRoots: exchanges.on_tree_roots,
-            messages.TreeSums: exchanges.on_tree_sums,
-            messages.LeafKeys: exchanges.on_leaf_keys,
-            messages.FillKeys: exchanges.on_leaf_keys,
-            messages.TreeRootsReply: on_reply,
-            messages.TreeSumsReply: on_reply,
-            messages.LeafKeysReply: on_reply,
-            messages.Scan: replica.on_scan,
-            messages.ForwardGet: self._on_forward,
-            messages.ForwardPut: self._on_forward,
-            messages.ForwardLifetime: self._on_forward,
+            Probe: self.peers.on_probe,
+            Introduction: lambda member, message, age_ms: self.introductions.on_introduction(member, message),
+            IntroductionReply: on_reply,
+            CollectAsk: self.collector.on_ask,
+            Collect: self.collector.on_collect,
+            CollectReply: on_reply,
+            TreeRoots: exchanges.on_tree_roots,
+            TreeSums: exchanges.on_tree_sums,
+            LeafKeys: exchanges.on_leaf_keys,
+            FillKeys: exchanges.on_leaf_keys,
+            TreeRootsReply: on_reply,
+            TreeSumsReply: on_reply,
+            LeafKeysReply: on_reply,
+            Scan: replica.on_scan,
+            ForwardGet: self._on_forward,
+            ForwardPut: self._on_forward,
+            ForwardLifetime: self._on_forward,
             **self.ring_service.handlers(on_reply),
-            messages.HoldsAsk: self.held_keys.on_holds_ask,
-            messages.HoldsReply: on_reply,
-            messages.StatusRequest: lambda member, message, age_ms: inspection.on_status_request(member, message),
-            **dict.fromkeys((messages.WriteReply, Contested, messages.ReadReply), on_reply),
-            messages.ForwardReply: on_reply,
-            messages.ScanReply: on_reply,
-            messages.StatusReply: on_reply,
-            messages.ProbeReply: on_reply,
+            HoldsAsk: self.held_keys.on_holds_ask,
+            HoldsReply: on_reply,
+            StatusRequest: lambda member, message, age_ms: inspection.on_status_request(member, message),
+            **dict.fromkeys((WriteReply, Contested, ReadReply), on_reply),
+            ForwardReply: on_reply,
+            ScanReply: on_reply,
+            StatusReply: on_reply,
+            ProbeReply: on_reply,
         }
         self.peers.dispatch.register(handlers)
         has_moves = self.coordinator.claims.awaits_release
@@ -584,9 +603,7 @@ class Node:
         publishing = Publishing(self.ports, self.view, self.peers.dispatch)
         self.publish, self.on_published = publishing.publish, publishing.receive
 
-    def _on_forward(
-        self, member: int, message: messages.ForwardGet | messages.ForwardPut | messages.ForwardLifetime, age_ms: float
-    ) -> None:
+    def _on_forward(self, member: int, message: ForwardGet | ForwardPut | ForwardLifetime, age_ms: float) -> None:
         remaining_ms = int(message.remaining_ms - age_ms)
         if remaining_ms <= 0:
             self.ports.count("expired_requests_dropped")
@@ -597,7 +614,7 @@ class Node:
             if self.rings.admits(member, message, age_ms) is None:
                 return
             if not self.coordinator.place(view.bucket(request.bucket), request.bucket, request.key)[1].coordinates:
-                send(member, messages.ForwardReply(number, Failure("stale", "the ring has moved on")))
+                send(member, ForwardReply(number, Failure("stale", "the ring has moved on")))
                 return
         if not isinstance(request, GetRequest) and not self._first_of(member, number):
             # A copy of a forward that was judged already. To do now what was refused then would make the refusal, which

@@ -7,17 +7,23 @@ the loop's thread, possibly before the call returns. No future and no task per r
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
 
 import msgspec
-from msgspec import Meta
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name
-from quorate.base.limits import CHANGES_MAX, CONTENT_TYPE_BYTES_MAX, MEMBERS_MAX
-from quorate.base.ranges import Body, Bucket, Count, Hash, Key, Number, Reason, Small, Text, WaitMs
-from quorate.dynamo.ring.buckets import TTL_S_MAX, BucketProperties
+from quorate.base.ranges import Bucket, Count, Key, Small, WaitMs
+from quorate.dynamo.quorum.requests import (
+    Collection,
+    GetRequest,
+    GetResult,
+    PutRequest,
+    PutResult,
+)
+from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.dotted_version_vectors import (
     client_context,
@@ -25,12 +31,11 @@ from quorate.dynamo.versions.dotted_version_vectors import (
     context_of,
     kind_of,
     live_siblings,
-    own_expiry_ms,
     with_shown,
 )
-from quorate.dynamo.versions.record import BY_BUCKET, LIFETIME_CHANGED, VALUE, Cell, Cells, Context, Record, Sibling
-from quorate.dynamo.versions.record_types import CONTEXT_MARKS_MAX, Lifetime, Mark, Paged, Step, VersionVector
-from quorate.node.crdt.changes import ALWAYS, IF_UNCHANGED, Changes, Outcomes
+from quorate.dynamo.versions.record import Cell, Context, Record, Sibling
+from quorate.dynamo.versions.record_types import Lifetime, VersionVector
+from quorate.node.crdt.changes import ALWAYS
 from quorate.node.crdt.elements import (
     COUNTER,
     EXPIRY,
@@ -59,100 +64,6 @@ if TYPE_CHECKING:
     from quorate.node.transactions.snapshots import Snapshots
 
 
-class GetRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    bucket: Bucket
-    key: Key
-    r: Small = 0
-    """Replicas that must answer; 0: as the bucket says."""
-    timeout_ms: WaitMs = 0
-    """0: the default of `limits.REQUEST_TIMEOUT_DEFAULT_MS`."""
-
-
-AGE_MAX_MS: Final = 1 << 40
-AGE_UNKNOWN: Final = -1
-FIRST_ATTEMPT: Final = -2
-"""The age of a write that is marked as repeated because repeats may follow much later."""
-
-
-class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Identifies a register write that a node forwards and may repeat (`node.consensus.completions`)."""
-
-    member: Number
-    incarnation: Count
-    number: Count
-    floor: Count
-    """The lowest number of this member's writes of the key that have no reply yet."""
-    ring_version: Count
-    """At the first attempt."""
-    attempt: Count = 0
-    """How many earlier attempts may have been done."""
-
-
-class Taker(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Identifies a pop or GETDEL at the node that its client has asked (`node.leases.origin_nodes`)."""
-
-    member: Number
-    incarnation: Count
-    number: Count
-
-
-class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A put, or with `delete` the write of a tombstone."""
-
-    bucket: Bucket
-    key: Key
-    value: Body = b""
-    content_type: Annotated[str, Meta(max_length=CONTENT_TYPE_BYTES_MAX)] = ""
-    context: Context | None = None
-    """What the writer has seen, which the put replaces. None: everything that is there. The empty context: nothing, so
-    the value stands beside what is there."""
-    w: Small = 0
-    ttl_ms: Annotated[int, Meta(ge=-1, le=1000 * TTL_S_MAX)] = -1
-    """Lifetime of the value; -1: as the bucket says, 0: for ever."""
-    operation: Hash = 0
-    timeout_ms: WaitMs = 0
-    delete: bool = False
-    strict: bool = False
-    """No fallback replicas, whatever the bucket says."""
-    repeated: bool = False
-    """An earlier attempt at `operation` may have been stored somewhere."""
-    changes: Changes = ()
-    """If there are any, the put changes these cells (`node.crdt.changes`), and has no value and no operation."""
-    condition: Annotated[int, Meta(ge=ALWAYS, le=IF_UNCHANGED)] = ALWAYS
-    """`IF_ABSENT`, `IF_PRESENT`, or `IF_UNCHANGED` since the `context`. Only in a `conflicts=none` bucket."""
-    expiry_ms: Count = 0
-    """Unix milliseconds. If it is set, it takes the place of `ttl_ms`."""
-
-    def lifetime(self, bucket_ttl_ms: int, now_ms: int) -> tuple[int, int]:
-        """The `kind` and the `expiry_ms` of the value that it puts."""
-        if self.expiry_ms:
-            return VALUE, self.expiry_ms
-        ttl_ms = self.ttl_ms
-        if ttl_ms > 0:
-            return VALUE, now_ms + ttl_ms
-        if not ttl_ms:
-            return LIFETIME_CHANGED, 0
-        return BY_BUCKET, (now_ms + bucket_ttl_ms if bucket_ttl_ms else 0)
-
-    age_ms: Annotated[int, Meta(ge=FIRST_ATTEMPT, le=2 * AGE_MAX_MS)] = AGE_UNKNOWN
-    """If it is `repeated`: how long before the start of `timeout_ms` the first attempt was sent."""
-    delivery: Delivery | None = None
-    """Set by the node that forwards it."""
-    step: Step | None = None
-    """It belongs to a transaction (`node.transactions.protocol`)."""
-    keeps_lifetime: bool = False
-    """With a context: the lifetime is the one that was read, and concurrent changes of it apply
-    (`node.expiry.kept_expiry`)."""
-    taker: Taker | None = None
-    """It must learn what the request takes before that is stored."""
-    is_local: bool = False
-    """It puts back a pop's elements. In an always-writable bucket this node makes their versions, so that a failure of
-    another node cannot lose them."""
-    claim: Count = 0
-    """The token of a claim (`node.leases.move_locks`). The coordinator refuses the `changes` if that claim has
-    lapsed."""
-
-
 class LifetimeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Change when the values of a key expire, and nothing else: a value that is put meanwhile stands as it was put."""
 
@@ -165,50 +76,6 @@ class LifetimeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A collection keeps the lifetime that it has; it is in the result."""
     conditions: Small = ALWAYS
     """Of `node.crdt.changes`, on the present lifetime. Only in a bucket without conflicts."""
-
-
-class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A typed value: `node.crdt.elements` reads it."""
-
-    cells: Cells
-    """Live ones, all of one type; there is at least one."""
-    expiry_ms: Count = 0
-    """Unix milliseconds; 0: never."""
-    time: Count = 0
-    """HLC time of the last change."""
-    kind: Count = VALUE
-    """As a sibling's: it tells where the lifetime comes from."""
-    hidden_before: Count = 0
-    """If it is paged: cells from before this HLC time have expired."""
-    marks: Annotated[tuple[Mark, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
-    """If it is paged: what readers subtract from its sums (`node.crdt.sums`)."""
-
-    @property
-    def is_paged(self) -> bool:
-        """Then its only cell stands for pages, and tells only the type. `data.types.cells.look` reads the members."""
-        return type(self.cells[0].value) is Paged
-
-
-class GetResult(msgspec.Struct, array_like=True, frozen=True, tag=1, gc=False):
-    """What R replicas hold together: siblings, or a collection, or nothing (`context` is not empty if there was a
-    delete)."""
-
-    context: Context
-    siblings: list[Sibling]
-    """Live ones only: no tombstones, none expired, a retried write once; the oldest first."""
-    collection: Collection | None = None
-
-    @property
-    def found(self) -> bool:
-        return bool(self.siblings) or self.collection is not None
-
-    @property
-    def own_expiry_ms(self) -> int:
-        """The expiry that a command has given to the key (0: never); -1: it has the bucket's, or none."""
-        if not self.found:
-            return -1
-        value = self.collection or self.siblings[-1]
-        return own_expiry_ms(value.kind, value.expiry_ms)
 
 
 def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> GetResult:
@@ -273,20 +140,6 @@ def record_of(found: GetResult) -> Record | None:
     return Record(clock, [], (heads[0], *marks, *heads[1:]) + collection.cells)  # noqa: RUF005
 
 
-class PutResult(msgspec.Struct, array_like=True, frozen=True, tag=2, gc=False):
-    """W replicas have it. `context` covers the new value and what it has replaced."""
-
-    context: Context
-    siblings: Count
-    """How many siblings, tombstones included, the coordinator holds now; more than 1: a conflict exists."""
-    outcomes: Outcomes = ()
-    """What became of each change of a cell."""
-    done: bool = True
-    """False: the request's condition is not met, and nothing was changed."""
-    before: GetResult | None = None
-    """What the key held, if it is not `done`, or if only the lifetime was changed."""
-
-
 class LifetimeResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """W replicas have the new lifetime of these values, given here with the one that they had; empty: not found."""
 
@@ -295,26 +148,6 @@ class LifetimeResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
     done: bool = True
     """False: the request's conditions are not met, and nothing was changed."""
 
-
-FailureKind = Literal["caller", "wrong type", "unavailable", "overloaded", "unknown", "stale"]
-
-
-class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
-    """Why a request failed: `unknown`: it may be done. All others: it is not.
-
-    `stale` is between nodes alone: not done, since the request was placed by an older ring than the answerer's.
-    """
-
-    kind: FailureKind
-    message: Reason
-    missing: Annotated[list[Text], Meta(max_length=MEMBERS_MAX)] = []
-    """Names of the replicas that did not answer."""
-    retry_after_ms: Count = 0
-    taken: Annotated[tuple[Body, ...], Meta(max_length=2 * CHANGES_MAX)] = ()
-    """What a pop or GETDEL may have removed. Only the client's node sets it (`node.leases.origin_nodes`)."""
-
-
-PutReply = Callable[[PutResult | Failure], None]
 
 KEEPS_CHANGING: Final = Failure("overloaded", "other clients keep changing the data; nothing was taken", [], 10)
 TAKEN_BY_ANOTHER: Final = Failure("overloaded", "another client has taken the data first; nothing was taken", [], 10)

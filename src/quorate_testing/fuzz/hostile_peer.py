@@ -19,9 +19,9 @@ from msgspec import inspect
 
 from quorate.base.errors import PeerError
 from quorate.dynamo.gossip.gather import ANSWERS
+from quorate.dynamo.quorum.requests import GetRequest, PutRequest
 from quorate.net.codec import decode_messages
 from quorate.node.messages import Message
-from quorate.node.store import GetRequest, PutRequest
 from quorate_testing.fuzz.faults import Faults
 from quorate_testing.fuzz.peer_values import BELIEVED, PeerValues
 from quorate_testing.fuzz.typed_values import TypedValues

@@ -8,9 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.node_ports import Ports
 from quorate.base.options import NodeOptions
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketTable, copies_for
 from quorate.dynamo.ring.create import create_ring
 from quorate.dynamo.ring.metadata import ClusterMetadata, to_value
@@ -19,7 +21,6 @@ from quorate.node.node import Node
 from quorate.node.reports.activity import NodeHistory
 from quorate.node.reports.activity_survey import ActivityReports
 from quorate.node.reports.command_log import CommandLog
-from quorate.node.store import Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate_testing.fuzz.faults import Faults
 from quorate_testing.sim.clocks import MachineClock
 from quorate_testing.sim.disk import Disk

@@ -7,7 +7,7 @@ that did the write may be the victim.
 
 from __future__ import annotations
 
-from quorate.node.store import Failure
+from quorate.base.failure import Failure
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.history import Violation
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 from quorate.dynamo.ring.regions import members_by_region
 from quorate.dynamo.versions.record import VersionVector
-from quorate.node.messages import Candidacy
+from quorate.node.membership.messages import Candidacy
 from quorate.node.node import Node
 from quorate.node.store import MembershipChange
 from quorate_testing.sim.cluster import Cluster

@@ -20,6 +20,7 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
+from quorate.base.failure import Failure
 from quorate.base.ports import Space
 from quorate.dynamo.hints.hint import split_hint_key
 from quorate.dynamo.ring.metadata import voters
@@ -27,7 +28,7 @@ from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import StagedRing, Transition
 from quorate.node.messages import Message
 from quorate.node.node import Node
-from quorate.node.store import Admin, Failure, MembershipChange, Remedy
+from quorate.node.store import Admin, MembershipChange, Remedy
 from quorate_testing.sim.candidates import Candidates, region_plan
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.faults.kinds import MEMBERSHIP, PROPERTIES

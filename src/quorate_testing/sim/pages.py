@@ -8,11 +8,11 @@ from msgspec.structs import replace
 
 from quorate.base.errors import DamagedRecord
 from quorate.base.options import NodeOptions
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.node.node import Node
 from quorate.node.pages.layout import roots_in
 from quorate.node.pages.members import PagedMembers
 from quorate.node.pages.page_set import PageSet, Rows, children_in, rows_in
-from quorate.node.store import GetResult
 from quorate.storage.envelope import unpack
 from quorate_testing.sim.disk import Disk
 

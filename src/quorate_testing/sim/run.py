@@ -14,12 +14,14 @@ import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
+from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.regions import regions_of
 from quorate.dynamo.versions.record import VersionVector
 from quorate.node.regions.replication import FAR_TIMEOUT_MS
-from quorate.node.store import Admin, Failure, GetRequest, GetResult
+from quorate.node.store import Admin
 from quorate_testing.sim.availability import Availability
 from quorate_testing.sim.bucket_generations.run import BucketSimulation
 from quorate_testing.sim.changes import Changes

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.node.store import Admin, Failure
+from quorate.base.failure import Failure
+from quorate.node.store import Admin
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.faults.kinds import PROPERTIES
 from quorate_testing.sim.faults.schedule import Faults

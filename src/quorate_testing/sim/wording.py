@@ -13,10 +13,13 @@ from typing import Any
 import msgspec
 
 from quorate.base.errors import QuorateError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Context, Sibling, VersionVector
 from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot
+from quorate.net.messages import Status
 from quorate.node.consensus.registers import decode_register
 from quorate.node.crdt.changes import (
     ADD,
@@ -40,18 +43,8 @@ from quorate.node.crdt.changes import (
     WITHDRAW,
     Change,
 )
-from quorate.node.messages import Message, Status
-from quorate.node.store import (
-    Failure,
-    GetRequest,
-    GetResult,
-    KeysPage,
-    KeysRequest,
-    LifetimeRequest,
-    LifetimeResult,
-    PutRequest,
-    PutResult,
-)
+from quorate.node.messages import Message
+from quorate.node.store import KeysPage, KeysRequest, LifetimeRequest, LifetimeResult
 
 FIELD_LENGTH_MAX = 60
 ID_DIGITS = 1_000_000

@@ -15,11 +15,13 @@ from typing import Final
 
 import msgspec
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
+from quorate.dynamo.quorum.requests import GetRequest, PutRequest
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import Dot, VersionVector
 from quorate.dynamo.versions.version_vectors import join
-from quorate.node.store import Failure, GetRequest, KeysRequest, LifetimeRequest, PutRequest
+from quorate.node.store import KeysRequest, LifetimeRequest
 from quorate_testing.sim.availability import Availability
 from quorate_testing.sim.cell_client import NAMES as CELL_NAMES
 from quorate_testing.sim.cell_client import CellClient, CellHistory

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.claim import claim
 from quorate.dynamo.ring.create import create_ring
@@ -16,7 +18,7 @@ from quorate.dynamo.ring.transition import StagedRing, next_stage, staged
 from quorate.node.membership.current_ring import HESITATION_MS
 from quorate.node.membership.plans.advance import Quorum
 from quorate.node.membership.plans.plan import Plan, plan_join, plan_leave, plan_replace, start
-from quorate.node.store import Admin, Failure, GetResult, MembershipChange, PutResult
+from quorate.node.store import Admin, MembershipChange
 from tests.guarantees.support.clusters import add_members, configure, read_and_delete
 from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, lose_hints
 from tests.unit.membership_cluster import KEYS, MembershipCluster

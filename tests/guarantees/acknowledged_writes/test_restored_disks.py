@@ -12,12 +12,14 @@ from typing import Any, NamedTuple
 import pytest
 
 from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.failure import Failure
 from quorate.base.ports import Space, Witness
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.actor import EpochCounter, member_of
 from quorate.dynamo.versions.dotted_version_vectors import live_siblings
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, encode_record
 from quorate.node.peers.known_incarnations import INCARNATIONS_KEY
-from quorate.node.store import Admin, Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.node.store import Admin
 from quorate.storage.envelope import digest_of, pack, unpack
 from tests.conftest import Cluster as RealCluster
 from tests.guarantees.support.clusters import add_sibling, record_at

@@ -17,12 +17,16 @@ import pytest
 from quorate.adapters.storage import directory_check as presence_module
 from quorate.adapters.storage.directory_check import Presence
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.ports import Space, WriteOperation
+from quorate.dynamo.quorum.messages import Write
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.versions.storage import Storage
+from quorate.node.batches.messages import WriteBatch
 from quorate.node.membership.current_ring import LEDGER_KEY
-from quorate.node.messages import Message, Write, WriteBatch
+from quorate.node.messages import Message
 from quorate.node.node import Node
-from quorate.node.store import Admin, Failure, PutResult
+from quorate.node.store import Admin
 from quorate.server.directory import json_files
 from tests.conftest import Cluster as RealCluster
 from tests.guarantees.support.clusters import configure

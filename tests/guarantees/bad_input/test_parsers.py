@@ -27,6 +27,8 @@ from quorate.base.limits import KIB, MIB
 from quorate.base.ports import Space
 from quorate.cli.import_export.rows import CsvRows, JsonRows, Rejected, Row, Rows
 from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, unpack_hint
+from quorate.dynamo.quorum.messages import HintedWrite, Read, Write
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.create import create_ring
 from quorate.dynamo.ring.metadata import ClusterMetadata, of_value, to_value
@@ -40,9 +42,7 @@ from quorate.net.framing import FrameReader, frame_header
 from quorate.net.handshake import Handshake, Role
 from quorate.node.listing.listing import decode_cursor
 from quorate.node.membership.paxos.protocol import RingValue, value_fault
-from quorate.node.messages import HintedWrite, Read, Write
 from quorate.node.peers.incarnations import Greeting, encode_greeting
-from quorate.node.store import PutResult
 from quorate.server.cluster.cluster_file import found_cluster, read_cluster_file, write_cluster_file
 from quorate.server.settings.addresses import parse_address
 from quorate.storage.documents import opened, sealed

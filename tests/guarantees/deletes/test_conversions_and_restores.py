@@ -10,9 +10,11 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
 from quorate.base.limits import PAGES_KEPT_MS, PAGES_STAGED_MS
 from quorate.cli.recovery.merged_buckets import Sources
 from quorate.cli.recovery.write_hold import buckets_to_hold
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.dotted_version_vectors import with_lifetime
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, decode_record, encode_record
@@ -20,12 +22,13 @@ from quorate.dynamo.versions.record_types import Cell
 from quorate.node.consensus.registers import CLOCK_ENTRIES_MAX
 from quorate.node.crdt.changes import IF_ABSENT
 from quorate.node.crdt.elements import COUNTER
-from quorate.node.messages import HoldsReply, Message
+from quorate.node.messages import Message
 from quorate.node.pages.layout import is_paged, roots_of
 from quorate.node.pages.page_set import children_in
 from quorate.node.restore.merged_backups import Source
 from quorate.node.restore.merged_records import merged_records
-from quorate.node.store import Admin, Failure, LifetimeRequest, PutRequest, PutResult, RestoredRecord
+from quorate.node.store import Admin, LifetimeRequest, RestoredRecord
+from quorate.node.tombstones.messages import HoldsReply
 from quorate.server.backups.parts import Backup, Part
 from tests.guarantees.support.clusters import isolate
 from tests.guarantees.support.commands import adding, convert, shown, to_single_values

@@ -6,14 +6,17 @@ from typing import Any
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.messages import Read, ReadReply
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.net.handshake import NONCE_BYTES, Handshake, HandshakeRefused, Identity, RefusalCode, Role
 from quorate.node.membership.current_ring import HESITATION_MS
 from quorate.node.membership.paxos.protocol import Announcement
-from quorate.node.messages import Message, Read, ReadReply
-from quorate.node.store import Failure, GetRequest, GetResult, MembershipChange, PutResult
+from quorate.node.messages import Message
+from quorate.node.store import MembershipChange
 from tests.guarantees.support.clusters import add_members, configure, read_and_delete
 from tests.peer_cluster import credentials
 from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, sweep

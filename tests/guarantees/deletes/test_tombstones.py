@@ -7,6 +7,7 @@ from itertools import combinations
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.limits import (
     COLLECT_QUIET_MS,
     COLLECT_TIMEOUT_MS,
@@ -16,10 +17,15 @@ from quorate.base.limits import (
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.hints.handoff import HINT_TIMEOUT_MS
+from quorate.dynamo.quorum.messages import Write, WriteReply
+from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
+from quorate.dynamo.repair.messages import LeafKeysReply
 from quorate.dynamo.versions.dotted_version_vectors import live_siblings
 from quorate.dynamo.versions.record import decode_record
-from quorate.node.messages import Collect, LeafKeysReply, Message, Status, Write, WriteReply
-from quorate.node.store import Admin, Failure, GetResult, MembershipChange, PutRequest, PutResult
+from quorate.net.messages import Status
+from quorate.node.messages import Message
+from quorate.node.store import Admin, MembershipChange
+from quorate.node.tombstones.messages import Collect
 from quorate.storage.envelope import unpack
 from tests.guarantees.support.clusters import configure, read_and_delete
 from tests.property.pure_replicas import ActorChoice, Disk, PureReplicas, PureStore, by_the_rule, member_alone

@@ -8,11 +8,13 @@ from typing import Any
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.ports import Witness
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.membership.current_ring import HESITATION_MS, NOT_TOLD, WIPED
 from quorate.node.membership.paxos.voter_recovery import PATIENCE_MS
 from quorate.node.peers.known_incarnations import SETTLED_MS
-from quorate.node.store import Admin, Failure, PutResult
+from quorate.node.store import Admin
 from quorate.server.cluster.cluster_file import (
     ClusterFile,
     found_cluster,

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor, member_of
 from quorate.dynamo.versions.dotted_version_vectors import context_of, resolve_last_write_wins, sync, update
@@ -24,7 +25,6 @@ from quorate.dynamo.versions.record import (
     encode_record,
 )
 from quorate.node.messages import Message
-from quorate.node.store import GetResult, PutRequest, PutResult
 from tests.guarantees.support.clusters import Client, configure, read_and_delete
 from tests.guarantees.support.commands import always_writable
 from tests.planted_bugs import caught

@@ -7,12 +7,15 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
 from quorate.base.limits import ENDED_MAX
+from quorate.dynamo.quorum.messages import Contested
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.node.batches.messages import WriteBatch
 from quorate.node.crdt.arrivals import Arrivals
 from quorate.node.crdt.changes import ADD, REMOVE, Change
 from quorate.node.crdt.elements import HASH
-from quorate.node.messages import Contested, ReadAfterPuts, WriteBatch
-from quorate.node.store import Failure, PutRequest, PutResult
+from quorate.node.crdt.messages import ReadAfterPuts
 from tests.guarantees.support.clusters import third_of
 from tests.guarantees.support.commands import adding, always_writable, shown
 from tests.guarantees.support.links import SlowLinks

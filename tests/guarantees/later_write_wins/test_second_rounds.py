@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from quorate.base.limits import ENDED_MAX, READ_OPERATIONS_MIN
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.dotted_version_vectors import (
     latest_of,
     live_siblings,
@@ -23,7 +24,6 @@ from quorate.node.crdt.changes import ASSIGN, Change
 from quorate.node.crdt.elements import value_cells
 from quorate.node.crdt.missed_writes import FirstEvent, replies_of
 from quorate.node.crdt.writes import CellWrite
-from quorate.node.store import GetRequest, GetResult, PutRequest, PutResult
 from tests.guarantees.support.clusters import configure, record_at
 from tests.guarantees.support.commands import PUTS, always_writable
 from tests.guarantees.support.links import SlowLinks

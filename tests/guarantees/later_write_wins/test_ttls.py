@@ -10,11 +10,12 @@ import pytest
 
 from quorate.data.session import Session
 from quorate.data.types import counters
+from quorate.dynamo.quorum.messages import Write
+from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.dotted_version_vectors import live_siblings, with_lifetime
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
-from quorate.node.messages import Write
-from quorate.node.store import GetResult, LifetimeRequest, LifetimeResult, PutRequest, PutResult
+from quorate.node.store import LifetimeRequest, LifetimeResult
 from quorate.node.tombstones.rules import collected
 from tests.guarantees.support.clusters import record_at
 from tests.guarantees.support.commands import always_writable, every_kind

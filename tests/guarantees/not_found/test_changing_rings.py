@@ -7,12 +7,14 @@ from typing import Any
 
 import pytest
 
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.messages import Write
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.dynamo.versions.version_vectors import descends, end_of_block
-from quorate.node.messages import Write
-from quorate.node.store import Admin, Failure, GetRequest, GetResult, MembershipChange, PutRequest, PutResult
+from quorate.node.store import Admin, MembershipChange
 from tests.guarantees.support.clusters import configure
 from tests.guarantees.support.commands import always_writable
 from tests.guarantees.support.links import HoldingCluster

@@ -7,9 +7,11 @@ from functools import partial
 
 import pytest
 
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.messages import ForwardGet, HintedRead, Read
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
-from quorate.node.messages import ForwardGet, HintedRead, Read
-from quorate.node.store import Admin, Failure, GetResult, KeysPage, KeysRequest, MembershipChange, PutResult
+from quorate.node.store import Admin, KeysPage, KeysRequest, MembershipChange
 from quorate.server.runtime.first_connections import awaited_peers, wait_for_peers
 from tests.guarantees.support.clusters import configure
 from tests.guarantees.support.commands import always_writable

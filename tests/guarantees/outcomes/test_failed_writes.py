@@ -7,10 +7,12 @@ from functools import partial
 import pytest
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.data.session import Session as DataSession
+from quorate.dynamo.quorum.messages import ForwardPut, ForwardReply
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.node.consensus.expiry import change_register_lifetime
-from quorate.node.messages import ForwardPut, ForwardReply
-from quorate.node.store import Failure, GetRequest, GetResult, LifetimeRequest, PutRequest, PutResult
+from quorate.node.store import LifetimeRequest
 from tests.planted_bugs import caught
 from tests.unit.redis_cluster import TaggedCluster
 from tests.unit.resp_session import Session, command

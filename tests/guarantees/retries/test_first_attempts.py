@@ -9,15 +9,19 @@ from typing import Any
 import pytest
 
 import quorate.aio
+from quorate.base.failure import Failure
 from quorate.cli.connections.link import Link
 from quorate.client.wire.commands import cluster_command, delete_command, operation_id, put_command
 from quorate.client.wire.protocol import Command
+from quorate.dynamo.quorum.messages import Contested, Write
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.versions.context import decode_context
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, decode_record
-from quorate.node.messages import Contested, HoldsAsk, Message, Write
+from quorate.node.messages import Message
 from quorate.node.retries import retention
-from quorate.node.store import Failure, LifetimeRequest, PutRequest, PutResult
+from quorate.node.store import LifetimeRequest
+from quorate.node.tombstones.messages import HoldsAsk
 from tests.conftest import PATIENT_TIMEOUT_MS
 from tests.conftest import Cluster as RealCluster
 from tests.guarantees.support.clusters import Client, configure, isolate, record_at

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.versions.last_write_wins import is_beaten
 from quorate.dynamo.versions.record import Sibling, decode_record
-from quorate.node.store import Failure, PutRequest, PutResult
 from quorate.node.tombstones.rules import collected
 from tests.guarantees.support.clusters import isolate, record_at, third_of
 from tests.guarantees.support.commands import read_token, values_after_return

@@ -7,15 +7,16 @@ import random
 import pytest
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import prefix_end
 from quorate.base.limits import ENDED_MAX
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS
-from quorate.node.messages import EndingsAsk
 from quorate.node.retries import late_attempts
 from quorate.node.retries.deduplication_store import ENDINGS, IN_DOUBT
-from quorate.node.store import Failure, GetResult, PutResult
+from quorate.node.retries.messages import EndingsAsk
 from tests.guarantees.support.clusters import isolate
 from tests.guarantees.support.commands import PUTS, always_writable
 from tests.guarantees.support.links import EU, US, Regions, SlowLinks

@@ -23,10 +23,10 @@ from quorate.cli.import_export.importer import Importer
 from quorate.cli.import_export.journal import Journal, Progress, fingerprint
 from quorate.cli.import_export.rows import JsonRows
 from quorate.data.typed_values import MEDIA_TYPES
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
 from quorate.node.crdt.elements import HASH, SET
-from quorate.node.store import GetResult, PutResult
 from tests.guarantees.support.clusters import configure, session_at
 from tests.guarantees.support.commands import always_writable, every_kind
 from tests.guarantees.support.importing import Calls, ImportCluster, Killed, access_with, import_file, in_parts, sink_of

@@ -6,10 +6,12 @@ from typing import Any
 
 import pytest
 
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.membership.plans.obstacles import CONNECTING_MS
-from quorate.node.store import Admin, Failure, MembershipChange, PutResult
+from quorate.node.store import Admin, MembershipChange
 from tests.guarantees.support.clusters import add_members
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 

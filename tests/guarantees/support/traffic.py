@@ -13,9 +13,10 @@ from typing import Any
 
 import msgspec
 
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import default_properties
 from quorate.node.messages import Message
-from quorate.node.store import Failure, GetRequest, GetResult, PutRequest, PutResult
 from tests.unit.membership_cluster import MembershipCluster
 
 BUCKET = b"b"

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from quorate.base.failure import Failure
 from quorate.base.ports import Space
-from quorate.node.store import NO_REMEDY, Failure, Remedy
+from quorate.node.store import NO_REMEDY, Remedy
 from quorate.node.transactions.commit_records import FORGET_AFTER_MS
 from tests.unit.cluster_client import server_of
 from tests.unit.filling_cluster import set_bucket

@@ -18,9 +18,10 @@ from quorate.cli.connections import bulk_client
 from quorate.cli.import_export import whole_export
 from quorate.cli.import_export.commands import export_command
 from quorate.client.wire.protocol import Command
-from quorate.node.messages import RegisterAccept, SnapshotStep
+from quorate.node.consensus.messages import RegisterAccept
 from quorate.node.store import Admin, MembershipChange
 from quorate.node.transactions.commit_records import FORGET_AFTER_MS
+from quorate.node.transactions.messages import SnapshotStep
 from quorate.node.transactions.protocol import APPLY, COMMIT
 from quorate.node.transactions.snapshots import (
     PIN,

@@ -10,13 +10,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, canonical_name, slot_of_name
 from quorate.base.ports import Space
 from quorate.cli.inspection.problems import problems_of
 from quorate.cli.recovery.partial_restore import with_trace
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.node.node import Node
-from quorate.node.store import Admin, BucketGenerationStep, Failure, MembershipChange
+from quorate.node.store import Admin, BucketGenerationStep, MembershipChange
 from quorate.node.transactions.emptied_note import EMPTIED_KEY
 from quorate.node.transactions.traced_buckets import TRACES_KEY
 from tests.guarantees.support.transfers import ACCEPT, EU, TransferCluster, named

@@ -8,10 +8,13 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.base.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX, ENDED_MAX, SIBLINGS_MAX
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.quorum.get_operation import result_of
+from quorate.dynamo.quorum.messages import Contested, ForwardPut, ForwardReply, Write
+from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.context import decode_context, encode_context
@@ -27,17 +30,7 @@ from quorate.dynamo.versions.record_types import Mark
 from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
 from quorate.node.crdt import seen
 from quorate.node.crdt.elements import COUNTER
-from quorate.node.messages import Contested, ForwardPut, ForwardReply, Write
-from quorate.node.store import (
-    Admin,
-    Failure,
-    GetResult,
-    KeysRequest,
-    MembershipChange,
-    PutRequest,
-    PutResult,
-    written_context,
-)
+from quorate.node.store import Admin, KeysRequest, MembershipChange, written_context
 from tests.guarantees.support.clusters import configure
 from tests.guarantees.support.links import HoldingCluster
 from tests.guarantees.support.traffic import SlowNetwork

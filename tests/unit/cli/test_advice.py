@@ -8,13 +8,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.cli.main import run
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.membership.plans.lost import removal
 from quorate.node.reports.inspection import AWAY_MS
-from quorate.node.store import Admin, Failure, MembershipChange
+from quorate.node.store import Admin, MembershipChange
 from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, deleted
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import member

@@ -10,6 +10,7 @@ from quorate.base.errors import PeerError
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.ports import Space
 from quorate.compat.rings import first_ring, migrated_ring, misread_buckets
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.create import create_ring
 from quorate.dynamo.ring.metadata import ClusterMetadata, following, of_value, to_value
@@ -17,7 +18,7 @@ from quorate.dynamo.ring.transition import Stage, begin, next_stage, side_of, st
 from quorate.node.membership.current_ring import FILLED_KEY, LEDGER_KEY
 from quorate.node.membership.paxos.ledger import LedgerState
 from quorate.node.membership.paxos.protocol import Accepted, Ballot, RingValue
-from quorate.node.store import Admin, GetResult, MembershipChange, PutResult
+from quorate.node.store import Admin, MembershipChange
 from quorate.node.transactions.traces import ANY, Traces
 from quorate.storage.documents import opened, sealed
 from tests.unit.compat import format_1

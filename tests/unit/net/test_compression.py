@@ -8,10 +8,10 @@ import zlib
 import pytest
 
 from quorate.base.errors import PeerError
+from quorate.dynamo.gossip.messages import Probe
 from quorate.net.codec import decode_messages, encode_messages
 from quorate.net.compression import COMPRESSED, Compressor, expanded
 from quorate.net.framing import BODY_BYTES_MAX
-from quorate.node.messages import Probe
 
 
 def test_what_is_worth_it_is_compressed_and_comes_back() -> None:

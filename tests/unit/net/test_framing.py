@@ -11,24 +11,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.base.errors import CallerError, PeerError
+from quorate.base.failure import Failure
 from quorate.base.limits import FRAME_BYTES_MAX, KEY_BYTES_MAX, KIB, MIB, SLOTS
+from quorate.dynamo.quorum.messages import ForwardReply, Read, ReadReply, Write, WriteReply
 from quorate.net.address import join_address, split_address
 from quorate.net.age import DRIFT, FrameAge
 from quorate.net.codec import LIGHT_BYTES, PING, decode_messages, encode_messages, weigh
 from quorate.net.framing import HEADER_BYTES, FrameReader, frame_header
-from quorate.node.messages import (
-    ForwardReply,
-    Message,
-    Read,
-    ReadReply,
-    ScannedKey,
-    ScannedPartition,
-    ScanReply,
-    StatusReply,
-    Write,
-    WriteReply,
-)
-from quorate.node.store import Failure
+from quorate.node.listing.messages import ScannedKey, ScannedPartition, ScanReply
+from quorate.node.messages import Message
+from quorate.node.reports.messages import StatusReply
 from tests.sampling import examples
 
 

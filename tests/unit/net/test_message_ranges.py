@@ -10,9 +10,10 @@ import pytest
 from msgspec import inspect
 
 from quorate.dynamo.gossip.gossip import MemberState
+from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.versions.record import Context, Record
-from quorate.node.messages import Message, Read, Write
+from quorate.node.messages import Message
 from quorate.node.peers.incarnations import Greeting
 
 LIMITED_BY_THE_FRAME = [

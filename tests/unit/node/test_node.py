@@ -8,10 +8,12 @@ from typing import Any, cast
 import pytest
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.messages import Read, ReadReply, Write
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, decode_record
-from quorate.node.messages import Read, ReadReply, Write
-from quorate.node.store import Admin, Failure, GetResult, KeysPage, KeysRequest, LifetimeRequest, PutResult
+from quorate.node.store import Admin, KeysPage, KeysRequest, LifetimeRequest
 from quorate.server.process import NodeProcess
 from tests.planted_bugs import caught
 from tests.unit.collecting import lose_hints
@@ -289,7 +291,7 @@ def test_a_synced_bucket_acknowledges_only_after_the_disk_did() -> None:
     cluster.world.run(100)
     held = cluster.engines[2].held_syncs = []
     replies: list[object] = []
-    from quorate.node.store import PutRequest
+    from quorate.dynamo.quorum.requests import PutRequest
 
     cluster.nodes[1].put(PutRequest(b"b", b"k", b"v"), replies.append)
     cluster.world.run(100)

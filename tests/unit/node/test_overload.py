@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.admission.concurrency import LIMIT_MIN
+from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
-from quorate.node.store import Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from tests.unit.small_cluster import SmallCluster
 
 

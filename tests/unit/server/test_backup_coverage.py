@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings, BucketTable
 from quorate.node.restore.coverage import straddles_conversion, uncovered_partitions
-from quorate.node.store import PutResult
 from quorate.server.backups.service import _Written
 from tests.unit.server.backup_nodes import IDS, metadata
 from tests.unit.small_cluster import SmallCluster

@@ -6,9 +6,10 @@ from contextlib import closing
 from functools import partial
 
 from quorate.adapters.storage.rocksdb import RocksDbEngine
+from quorate.base.failure import Failure
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.node.restore.write_holds import WAIT_MS_MAX
-from quorate.node.store import Failure, PutRequest, PutResult
 from quorate.server.runtime.write_backlog import FENCE_AT, SLOW_DOWN_AT, limit_writes
 from tests.guarantees.support.damage import quick_folder
 from tests.unit.small_cluster import SmallCluster

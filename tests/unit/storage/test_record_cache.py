@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from msgspec.structs import astuple
 
 from quorate.base.errors import StorageError
-from quorate.node.store import Failure
+from quorate.base.failure import Failure
 from quorate.storage.record_cache import ENTRY_OVERHEAD_BYTES, RecordCache
 from tests.sampling import examples
 from tests.unit.small_cluster import SmallCluster

@@ -36,7 +36,7 @@ from quorate.net.address import split_address
 from quorate.net.codec import decode_messages, encode_messages
 from quorate.net.framing import FrameReader, frame_header
 from quorate.net.handshake import CANDIDATE, NONCE_BYTES, Credentials, Handshake, HandshakeRefused, Identity, Role
-from quorate.node.messages import Candidacy, CandidacyReply
+from quorate.node.membership.messages import Candidacy, CandidacyReply
 
 _CHUNK_BYTES = 256 * KIB
 

@@ -51,6 +51,7 @@ from quorate.base.limits import (
     PEER_SILENCE_TIMEOUT_MS,
 )
 from quorate.base.ports import Cancellable, Clock, PeerHandler, Scheduler
+from quorate.dynamo.quorum.messages import Read, ReadReply, Write, WriteReply
 from quorate.dynamo.ring.ring import Member
 from quorate.net.address import join_address
 from quorate.net.age import FrameAge
@@ -67,7 +68,8 @@ from quorate.net.codec import (
 from quorate.net.compression import COMPRESSED, Compressor, expanded
 from quorate.net.framing import BODY_BYTES_MAX, HEADER_BYTES, Body, FrameReader, frame_header
 from quorate.net.handshake import CANDIDATE, Handshake, HandshakeRefused, RefusalCode
-from quorate.node.messages import Candidacy, CandidacyReply, Message, Read, ReadReply, Write, WriteReply
+from quorate.node.membership.messages import Candidacy, CandidacyReply
+from quorate.node.messages import Message
 
 SILENCE_TICKS_MAX: Final = PEER_SILENCE_TIMEOUT_MS // PEER_PING_INTERVAL_MS
 _PIECE_BYTES: Final = 128 * 1024

@@ -26,6 +26,7 @@ from quorate.api.dynamodb.shapes import (
     violations,
 )
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.data import session as sessions
 from quorate.data.fan_out import for_each
 from quorate.data.keys import require_writable
@@ -34,7 +35,6 @@ from quorate.data.tables import limits, writes
 from quorate.data.tables.errors import Mismatch, TableError, invalid
 from quorate.data.tables.table import KEY_MISMATCH, Table
 from quorate.data.tables.values import SEVERAL_TYPES, Item, checked_item
-from quorate.node.store import Failure
 
 T = TypeVar("T")
 R = TypeVar("R")

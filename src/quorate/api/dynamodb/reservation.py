@@ -6,9 +6,9 @@ from typing import Final
 
 from quorate.api.http.call import NO_ROOM, NO_ROOM_RETRY_MS
 from quorate.api.http.connection import HttpConnection
+from quorate.base.failure import Failure
 from quorate.data.failures import Failed
 from quorate.data.tables.limits import REQUEST_MEMORY_BYTES_MAX, RESERVED_BYTES_MAX
-from quorate.node.store import Failure
 
 _NO_ROOM: Final = Failure("overloaded", NO_ROOM, [], NO_ROOM_RETRY_MS)
 _TOO_MUCH: Final = Failure("overloaded", "the request's items take too much memory; send fewer in each request")

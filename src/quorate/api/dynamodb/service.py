@@ -8,9 +8,9 @@ from quorate.api.dynamodb import batches, items, queries, streams, tables, trans
 from quorate.api.dynamodb.call import Call, Document, Operation
 from quorate.api.dynamodb.decoding import large_request, small_request
 from quorate.base.errors import Forbidden
+from quorate.base.failure import Failure
 from quorate.data.tables.errors import TableError
 from quorate.data.tables.limits import LONG_JSON_BYTES
-from quorate.node.store import Failure
 
 OPERATIONS: Final[dict[str, Operation]] = {
     **{

@@ -24,6 +24,7 @@ from quorate.api.http.documents import (
 )
 from quorate.api.http.problems import Problem, of_failure
 from quorate.api.http.siblings import documents_of, send
+from quorate.base.failure import Failure
 from quorate.base.keyspace import check_tag
 from quorate.data import paged_reads
 from quorate.data.tables import protection
@@ -31,7 +32,7 @@ from quorate.data.typed_values import siblings_of
 from quorate.dynamo.ring.buckets import ALL_REGIONS, DEFAULTS, FOLLOW, BucketProperties
 from quorate.dynamo.versions.context import encode_context
 from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
-from quorate.node.store import Failure, KeysRequest
+from quorate.node.store import KeysRequest
 
 
 async def list_buckets(call: Call) -> web.StreamResponse:

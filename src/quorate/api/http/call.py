@@ -16,10 +16,10 @@ from multidict import CIMultiDict
 
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, of_failure, overloaded
 from quorate.api.logins import Login
+from quorate.base.failure import Failure
 from quorate.data.keys import Key
 from quorate.data.rights import Need
 from quorate.data.session import Operation, Options, Session
-from quorate.node.store import Failure
 from quorate.node.users.users import Account
 
 if TYPE_CHECKING:

@@ -22,11 +22,11 @@ from quorate.api.http.siblings import documents_of, send
 from quorate.base.errors import CallerError
 from quorate.data import paged_reads
 from quorate.data.typed_values import siblings_of
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.versions.context import decode_context, encode_context
 from quorate.dynamo.versions.record import Context
 from quorate.node.crdt.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
-from quorate.node.store import GetResult, PutResult
 
 CONDITIONS: Final = ("If-Match", "If-None-Match", "If-Unmodified-Since")
 ATTEMPTS_MAX: Final = 8

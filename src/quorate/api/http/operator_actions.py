@@ -31,10 +31,11 @@ from quorate.api.http.documents import (
 )
 from quorate.api.http.problems import Problem
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name
 from quorate.node.membership.plans.losses import Loss
 from quorate.node.membership.workers import called
-from quorate.node.store import Admin, Failure, MembershipChange, Remedy
+from quorate.node.store import Admin, MembershipChange, Remedy
 
 ACCEPTED = 202
 _REFUSED = "refused"

@@ -33,10 +33,10 @@ from quorate.base.limits import (
     REQUEST_TIMEOUT_MAX_MS,
 )
 from quorate.data.keys import check_cell_name
+from quorate.dynamo.quorum.requests import AGE_MAX_MS
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.context import decode_context
 from quorate.node.reports.local_control import ACTIONS
-from quorate.node.store import AGE_MAX_MS
 
 Place = Literal["path", "query", "header"]
 Schema = dict[str, Any]

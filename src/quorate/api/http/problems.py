@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.api.http.documents import SiblingDocument
-from quorate.node.store import Failure
+from quorate.base.failure import Failure
 
 PROBLEM_TYPE: Final = "application/problem+json"
 TYPE_PREFIX: Final = "urn:quorate:problem:"

@@ -21,9 +21,9 @@ from quorate.data.conditional_writes import Condition, write_if
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.rights import Need
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.context import decode_context
 from quorate.node.crdt.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
-from quorate.node.store import PutRequest
 
 
 class ConditionDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

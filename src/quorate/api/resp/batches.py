@@ -24,6 +24,7 @@ from quorate.api.resp.pops import until_known
 from quorate.api.resp.waiting_commands import run_in_order
 from quorate.base import limits
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import split_name
 from quorate.base.steps import Divided, finished
 from quorate.data import slices
@@ -31,7 +32,6 @@ from quorate.data.failures import CHANGING_KIND, NOT_SERVING
 from quorate.data.keys import Key
 from quorate.data.transactions.runner import WatchedKeyChanged
 from quorate.dynamo.versions.record import Context
-from quorate.node.store import Failure
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

@@ -26,6 +26,7 @@ from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.liveness import keep_alive
 from quorate.api.resp.pops import IN_DOUBT, Pop, taking
 from quorate.base import limits
+from quorate.base.failure import Failure
 from quorate.data.failures import NOT_SERVING, Failed
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, require_no_conflicts
@@ -33,7 +34,6 @@ from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.waiting import POLL_MS, Line, Timer
 from quorate.dynamo.versions.record_types import Context
-from quorate.node.store import Failure
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING
 
 from quorate.api.resp import replies
 from quorate.api.resp.command import Command, Handler
+from quorate.base.failure import Failure
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.node.pages.selections import BEING_SELECTED
-from quorate.node.store import Failure, PutRequest, PutResult
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

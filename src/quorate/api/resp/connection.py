@@ -40,12 +40,13 @@ from quorate.api.resp.waiting_commands import run_in_order
 from quorate.api.tls import lacks_certificate, take_in_more
 from quorate.base import databases, limits
 from quorate.base.errors import CallerError, Overloaded
+from quorate.base.failure import Failure
 from quorate.base.keyspace import split_name
 from quorate.data.keys import Key
 from quorate.dynamo.versions.record import Context
 from quorate.net.age import FrameAge
 from quorate.node.reports.command_log import Usage
-from quorate.node.store import Failure, Store
+from quorate.node.store import Store
 from quorate.node.users.users import NOTHING, Account
 
 if TYPE_CHECKING:

@@ -10,10 +10,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from quorate.base.failure import Failure
 from quorate.base.ports import Clock, Scheduler
 from quorate.base.steps import Wait, run
 from quorate.node.reports.bucket_sizes import BucketSize, SizesPage, SizesRequest
-from quorate.node.store import ClusterAdmin, Failure
+from quorate.node.store import ClusterAdmin
 
 VALID_MS: Final = 1_000
 VALID_MS_MAX: Final = 60_000

@@ -10,13 +10,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorate.base import databases, steps
+from quorate.base.failure import Failure
 from quorate.base.keyspace import canonical_name
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data import feeds
 from quorate.data.session import Session
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.node.indexes.feed_protocol import NOW, POLL_MS, Repeats
-from quorate.node.store import Failure
 
 if TYPE_CHECKING:
     from quorate.api.resp.listener import RespListener

@@ -11,7 +11,7 @@ from quorate.base.databases import DATABASES
 from quorate.base.errors import CallerError
 from quorate.base.limits import ATTEMPT_FIRST, ATTEMPT_MAX, ATTEMPT_STEP_MS, REQUEST_TIMEOUT_MAX_MS
 from quorate.base.numbers import number_of
-from quorate.node.store import AGE_MAX_MS, AGE_UNKNOWN, FIRST_ATTEMPT
+from quorate.dynamo.quorum.requests import AGE_MAX_MS, AGE_UNKNOWN, FIRST_ATTEMPT
 
 INTEGER_MAX: Final = (1 << 63) - 1
 CLOCK_MAX_MS: Final = 10**15

@@ -15,9 +15,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
+from quorate.base.failure import Failure
 from quorate.base.limits import PIPELINE_PATIENCE_MS
+from quorate.dynamo.quorum.requests import GetRequest, PutRequest
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.store import Failure, GetRequest, LifetimeRequest, PutRequest, Store
+from quorate.node.store import LifetimeRequest, Store
 from quorate.node.transactions.protocol import Transactions
 
 if TYPE_CHECKING:

@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, TypeVar
 from quorate.api.resp import replies
 from quorate.api.resp.waiting_commands import finish
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.node.reports.command_log import Usage
-from quorate.node.store import Admin, Failure
+from quorate.node.store import Admin
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

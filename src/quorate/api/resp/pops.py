@@ -21,13 +21,13 @@ from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar
 
 from quorate.api.resp.call import Call
 from quorate.base import limits, steps
+from quorate.base.failure import Failure
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import queues, strings
 from quorate.dynamo.versions.record_types import Context
-from quorate.node.store import Failure
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

@@ -16,8 +16,8 @@ from urllib.parse import quote_from_bytes
 import msgspec
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.limits import COMMAND_BYTES_MAX, ERROR_REPLY_BYTES_MAX
-from quorate.node.store import Failure
 
 OK: Final = b"+OK\r\n"
 PONG: Final = b"+PONG\r\n"

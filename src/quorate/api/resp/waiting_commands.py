@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from quorate.api.resp import replies
 from quorate.api.resp.deadlines import TOO_LATE
 from quorate.base import limits
-from quorate.node.store import Failure
+from quorate.base.failure import Failure
 
 if TYPE_CHECKING:
     from quorate.api.resp.command import Command

@@ -18,6 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base import steps
+from quorate.base.failure import Failure
 from quorate.data.failures import NOT_SERVING
 from quorate.data.fan_out import for_each
 from quorate.data.rights import Need, require
@@ -29,7 +30,7 @@ from quorate.data.tables.stream_search import StreamSearch
 from quorate.data.tables.table import DESCRIPTION_KEY, Table, bucket_of
 from quorate.data.tables.values import Item
 from quorate.node.buckets.table_names import BUCKET_PREFIX, TOKEN_BUCKET
-from quorate.node.store import Admin, Failure, Store
+from quorate.node.store import Admin, Store
 
 _TABLES: Final = msgspec.json.Decoder(Table)
 _LEASES_MAX: Final = 2_500

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorate.base.failure import Failure
 from quorate.data.database import Database
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
@@ -27,8 +28,8 @@ from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.storage import ITEMS, load, transact
 from quorate.data.tables.table import Table
 from quorate.data.tables.values import Item
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.crdt.changes import IF_ABSENT
-from quorate.node.store import Failure, PutRequest
 
 DOUBTS_MAX: Final = 10_000
 """Of one node. After so many unknown outcomes, only the retries of further writes add their records."""

@@ -7,6 +7,7 @@ from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
 from quorate.data.tables import limits
@@ -15,7 +16,8 @@ from quorate.data.tables.storage import Undecoded, reserve_decoded
 from quorate.data.tables.table import Index, Table
 from quorate.data.tables.values import Item, item_size
 from quorate.data.transactions.runner import atomically
-from quorate.node.store import Failure, GetResult, KeysRequest
+from quorate.dynamo.quorum.requests import GetResult
+from quorate.node.store import KeysRequest
 
 
 class Source(Protocol):

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
+from quorate.base.failure import Failure
 from quorate.base.limits import KIB
 from quorate.data.session import Failed, Session
 from quorate.data.tables import writes
@@ -27,7 +28,6 @@ from quorate.data.tables.limits import TOKEN_LIFETIME_MS
 from quorate.data.tables.storage import encode, load, store
 from quorate.data.tables.values import SETS, kind_of
 from quorate.data.tables.writes import Write, Written
-from quorate.node.store import Failure
 
 RECEIPTS_BYTES_MAX: Final = 16 * KIB
 """Of one item: about 350 receipts with empty replies."""

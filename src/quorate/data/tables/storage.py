@@ -8,6 +8,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from quorate.base.failure import Failure
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.tables.errors import TableError
@@ -16,7 +17,7 @@ from quorate.data.tables.limits import LONG_JSON_BYTES
 from quorate.data.tables.table import JSON_TYPE
 from quorate.data.tables.values import Item
 from quorate.data.transactions.runner import atomically
-from quorate.node.store import Failure, GetResult, PutRequest
+from quorate.dynamo.quorum.requests import GetResult, PutRequest
 
 T = TypeVar("T")
 

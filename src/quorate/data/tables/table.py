@@ -19,10 +19,11 @@ import msgspec
 from xxhash import xxh3_64_hexdigest, xxh3_128_hexdigest
 
 from quorate.base.limits import BUCKET_NAME_BYTES_MAX
+from quorate.data.tables import limits
 from quorate.data.tables.errors import INVALID_PARAMETER, Mismatch, invalid, invalid_parameter
 from quorate.data.tables.values import ITEM_TOO_LARGE, Item, Value, item_size, kind_of, value_size
 from quorate.dynamo.versions.record_types import KeyName
-from quorate.node.buckets.table_names import BUCKET_PREFIX, limits
+from quorate.node.buckets.table_names import BUCKET_PREFIX
 from quorate.node.indexes.item_keys import ordered
 
 DESCRIPTION_KEY: Final = b"table"

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
+from quorate.base.failure import Failure
 from quorate.data.keys import Key
 from quorate.data.rights import Need
 from quorate.data.session import Failed, Session
@@ -22,7 +23,7 @@ from quorate.data.tables.json_size import measured
 from quorate.data.tables.storage import ITEMS, decoded, json_bytes, store, transact, wait_to_decode
 from quorate.data.tables.table import Table, is_too_large
 from quorate.data.tables.values import Item, item_size
-from quorate.node.store import Failure, GetResult
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.node.users.users import EVERYTHING
 
 PUT, UPDATE, DELETE_ITEM, CHECK, EXPIRE = range(5)

@@ -14,13 +14,14 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from quorate.base import limits, steps
+from quorate.base.failure import Failure
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.doubts import Doubt
+from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.dynamo.versions.record_types import Step
-from quorate.node.store import Failure, GetResult, PutRequest, PutResult
 from quorate.node.transactions.protocol import WRITE, CommitRequest, CommitResult, primary_of
 
 T = TypeVar("T", bound=PutResult | CommitResult)

@@ -13,10 +13,10 @@ from operator import attrgetter
 from typing import Final
 
 from quorate.base.limits import CELLS_BYTES_MAX, CELLS_MAX
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.record import Cell, Cells, Record
 from quorate.node.crdt.changes import CLEAR, EXCHANGE, Change
 from quorate.node.crdt.elements import EXPIRY, cells_of, value_cells
-from quorate.node.store import PutRequest
 
 CELLS_MIN: Final = 32
 """A smaller collection is cheaper to copy."""

@@ -13,7 +13,8 @@ from quorate.base import limits
 from quorate.data.keys import Key
 from quorate.data.session import Session, size_of
 from quorate.data.transactions.workspace import Workspace
-from quorate.node.store import GetResult, got
+from quorate.dynamo.quorum.requests import GetResult
+from quorate.node.store import got
 
 S = TypeVar("S", bound=Session)
 

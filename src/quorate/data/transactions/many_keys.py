@@ -19,14 +19,15 @@ from msgspec.structs import replace
 
 from quorate.base import limits
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version, require_lasting_kind, require_writable
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.attempts import CONTENDED, Attempts
+from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.record import Context
 from quorate.node.crdt.changes import DELETE, IF_UNCHANGED
-from quorate.node.store import Failure, GetResult, PutRequest
 from quorate.node.users.users import EVERYTHING
 
 T = TypeVar("T")

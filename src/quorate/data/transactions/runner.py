@@ -12,6 +12,7 @@ from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
 
 from quorate.base import limits, steps
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version, require_lasting_kind, require_no_conflicts
 from quorate.data.session import Failed, Operation, Session, size_of
@@ -19,8 +20,8 @@ from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.commit import commit
 from quorate.data.transactions.doubts import Doubt
 from quorate.data.transactions.workspace import Fetched, Workspace
+from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.record import Context
-from quorate.node.store import Failure, GetResult, PutRequest, PutResult
 from quorate.node.transactions.protocol import CommitResult
 from quorate.node.users.users import EVERYTHING
 

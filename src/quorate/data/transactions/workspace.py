@@ -14,12 +14,14 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_PER_TURN_MAX, PAGE_FANOUT
 from quorate.base.steps import Divided, finished
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.transactions.cell_list import CELLS_MIN, CellList, edited_names, fits_unpaged
 from quorate.data.transactions.drafts import Draft, put_of, recorded
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.dotted_version_vectors import context_of
@@ -37,17 +39,12 @@ from quorate.node.pages.long_writes import rehearsing
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
 from quorate.node.store import (
-    Failure,
-    GetRequest,
-    GetResult,
     HistoryBounds,
     KeysPage,
     KeysRequest,
     KeyStore,
     LifetimeRequest,
     LifetimeResult,
-    PutRequest,
-    PutResult,
     record_of,
 )
 from quorate.node.transactions.protocol import Transactions

@@ -11,8 +11,8 @@ from quorate.data.keys import Key, require_lasting_kind
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.types import cells, in_place
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.record_types import Cells
-from quorate.node.store import GetResult
 
 V = TypeVar("V")
 ReadEarlier = Mapping[Key, list[Cells]]

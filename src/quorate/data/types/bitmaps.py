@@ -17,7 +17,7 @@ from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import strings
-from quorate.node.store import PutRequest
+from quorate.dynamo.quorum.requests import PutRequest
 
 BITS_NEED: Final = ("changes of bits need", "one client's bit could overwrite another's")
 _CHUNK_BYTES: Final = 1 << 20

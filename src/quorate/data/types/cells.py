@@ -12,18 +12,19 @@ from typing import Final, TypeVar
 from xxhash import xxh3_64_intdigest
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.limits import CELLS_BYTES_MAX, CELLS_MAX, CHANGES_MAX, COLLECTION_READ_BYTES_MAX, COMMAND_BYTES_MAX
 from quorate.data import built_trees, paged_reads, slices
 from quorate.data.keys import Key, check_cell_name
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Failed, Session, size_of
 from quorate.data.transactions import many_keys
+from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.record_types import Cells, CellValue
 from quorate.node.crdt.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change, Outcome, Outcomes
 from quorate.node.crdt.elements import COUNTER, EXPIRY, value_of, values
 from quorate.node.pages import layout
 from quorate.node.pages.members import TOO_MUCH, Members, PagedMembers
-from quorate.node.store import Failure, GetResult, PutRequest
 
 T = TypeVar("T")
 

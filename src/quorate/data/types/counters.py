@@ -6,9 +6,9 @@ from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
 from quorate.data.types import cells
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import COUNTER
-from quorate.node.store import PutRequest
 
 
 async def add(session: Session, key: Key, amount: float, expiry_ms: int = BUCKET) -> int | bytes:

@@ -11,10 +11,10 @@ from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
 from quorate.data.types import cells
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.record_types import Cells
 from quorate.node.crdt.changes import ADDED, ASSIGN, IF_ABSENT, Change
 from quorate.node.crdt.elements import HASH, value_of, values
-from quorate.node.store import PutRequest
 
 
 async def get(session: Session, key: Key, fields: Sequence[bytes]) -> list[bytes | None]:

@@ -32,6 +32,7 @@ from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Failed, Session
 from quorate.data.transactions.attempts import CONTENDED
 from quorate.data.types import cells
+from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.record_types import Cells, VersionVector
 from quorate.node.crdt import seen
 from quorate.node.crdt.changes import (
@@ -48,7 +49,6 @@ from quorate.node.crdt.changes import (
 from quorate.node.crdt.elements import EXPIRY
 from quorate.node.leases.lease_table import CLAIM_LAPSED, takes_turn
 from quorate.node.pages.adoption import HAS_CHANGED, Adoption
-from quorate.node.store import GetResult, PutRequest
 
 _ATTEMPTS_MIN: Final = 3
 """Even if each takes longer than `ISOLATED_MS_MAX`."""

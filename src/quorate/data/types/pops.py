@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Set
 from functools import partial
 from typing import Final, TypeVar
 
+from quorate.base.failure import Failure
 from quorate.base.limits import CELLS_MAX
 from quorate.data import slices
 from quorate.data.keys import Key
@@ -19,7 +20,7 @@ from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import cells
 from quorate.node.crdt.changes import REMOVE, Change, Outcome
 from quorate.node.pages.members import Members
-from quorate.node.store import TAKEN_BY_ANOTHER, Failure
+from quorate.node.store import TAKEN_BY_ANOTHER
 
 T = TypeVar("T")
 Choose = Callable[[Members, Set[bytes]], dict[bytes, T]]

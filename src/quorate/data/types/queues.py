@@ -18,6 +18,7 @@ from typing import Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
 from quorate.base.limits import PUT_BACK_MS_MAX
 from quorate.data import slices
 from quorate.data.keys import Key
@@ -25,11 +26,11 @@ from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import WatchedKeyChanged, atomically, atomically_if_possible
 from quorate.data.types import cells, expiry, lists, sets, sorted_sets
+from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import Cell, Cells, Context
 from quorate.node.crdt.changes import ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.node.crdt.elements import EXPIRY, LIST, SET, SORTED_SET, score_of, value_of
-from quorate.node.store import Failure, GetResult, PutRequest
 
 _RETRY_MS: Final = 200
 _RESTORED_PER_TURN: Final = 32

@@ -18,6 +18,7 @@ from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_if_possible, read_modify_write
 from quorate.data.types import algebra, cells, in_place, pops
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.record_types import Cells, CellValue
 from quorate.node.crdt import rescoring
 from quorate.node.crdt.changes import (
@@ -40,7 +41,6 @@ from quorate.node.crdt.rescoring import total as total  # noqa: PLC0414
 from quorate.node.crdt.sorted_sets import Entry, PagedSortedSet, Place, SortedSet
 from quorate.node.pages.layout import SCORE_BYTES
 from quorate.node.pages.members import Members, PagedMembers
-from quorate.node.store import GetResult
 
 T = TypeVar("T")
 

@@ -5,83 +5,61 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
+from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.dynamo.gossip.peers import Peers
-from quorate.node.messages import (
-    ActivityAsk,
-    ActivityReply,
-    BacklogAsk,
-    BlockReply,
-    CensusAsk,
-    CensusReply,
-    Collect,
-    CollectAsk,
-    CollectReply,
-    ContactAsk,
-    ContactReply,
+from quorate.dynamo.quorum.messages import (
     Contested,
-    CountAsk,
-    CountReply,
-    DroppedAsk,
-    DroppedReply,
-    EndingsAsk,
-    EndingsReply,
-    FarWrite,
-    FeedAsk,
-    FeedReply,
-    FillKeys,
     ForwardGet,
-    ForwardLifetime,
     ForwardPut,
     ForwardReply,
     HintedRead,
     HintedWrite,
-    HoldsAsk,
-    HoldsReply,
-    IndexAsk,
-    IndexProgressAsk,
-    IndexProgressReply,
-    IndexReply,
-    Introduction,
-    IntroductionReply,
+    Read,
+    ReadReply,
+    Write,
+    WriteReply,
+)
+from quorate.dynamo.repair.messages import (
+    BlockReply,
+    FillKeys,
     LeafKeys,
     LeafKeysReply,
-    Message,
-    PagesAsk,
-    PagesOffer,
-    PagesReply,
-    Probe,
-    ProbeReply,
-    ReachableAsk,
-    ReachableReply,
-    Read,
-    ReadAfterPuts,
-    ReadReply,
-    ReceiptsAsk,
-    ReceiptsReply,
-    ReceiptsWrite,
-    Scan,
-    ScanReply,
-    SnapshotRead,
-    SnapshotReply,
-    SnapshotRows,
-    SnapshotStep,
-    StandingAsk,
-    StandingReply,
-    StatusReply,
-    StatusRequest,
-    TakeNotice,
-    TakeNoticeReply,
-    TracesAsk,
-    TracesReply,
     TreeRoots,
     TreeRootsReply,
     TreeSums,
     TreeSumsReply,
-    VacantAsk,
-    VacantReply,
-    Write,
     WriteBlock,
-    WriteReply,
+)
+from quorate.node.buckets.messages import ContactAsk, ContactReply, DroppedAsk, DroppedReply, VacantAsk, VacantReply
+from quorate.node.crdt.messages import ReadAfterPuts
+from quorate.node.expiry.messages import ForwardLifetime
+from quorate.node.indexes.messages import FeedAsk, FeedReply, IndexAsk, IndexProgressAsk, IndexProgressReply, IndexReply
+from quorate.node.leases.messages import ReceiptsAsk, ReceiptsReply, ReceiptsWrite, TakeNotice, TakeNoticeReply
+from quorate.node.listing.messages import Scan, ScanReply
+from quorate.node.membership.messages import ReachableAsk, ReachableReply, StandingAsk, StandingReply
+from quorate.node.messages import Message
+from quorate.node.pages.messages import PagesAsk, PagesOffer, PagesReply
+from quorate.node.peers.messages import Introduction, IntroductionReply
+from quorate.node.regions.messages import BacklogAsk, FarWrite
+from quorate.node.reports.messages import (
+    ActivityAsk,
+    ActivityReply,
+    CensusAsk,
+    CensusReply,
+    CountAsk,
+    CountReply,
+    StatusReply,
+    StatusRequest,
+)
+from quorate.node.retries.messages import EndingsAsk, EndingsReply
+from quorate.node.tombstones.messages import Collect, CollectAsk, CollectReply, HoldsAsk, HoldsReply
+from quorate.node.transactions.messages import (
+    SnapshotRead,
+    SnapshotReply,
+    SnapshotRows,
+    SnapshotStep,
+    TracesAsk,
+    TracesReply,
 )
 
 Answers = dict[int, Any]

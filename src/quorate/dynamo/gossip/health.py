@@ -11,9 +11,9 @@ from typing import ClassVar
 
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.failure_detector import TICK_INTERVAL_MS
+from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
-from quorate.node.messages import Probe, ProbeReply
 
 STALL_MS = 150.0
 """A tick that comes later than this was a stall of this node."""

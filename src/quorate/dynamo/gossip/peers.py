@@ -5,20 +5,21 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from functools import partial
 
+from quorate.base.failure import Failure, FailureKind
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import Fence
 from quorate.dynamo.gossip.failure_detector import FailureDetector
 from quorate.dynamo.gossip.lost_contacts import LostContacts
+from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.dynamo.gossip.silence_check import check_silence
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS
 from quorate.net.checks import Arrivals
 from quorate.net.dispatch import Dispatch
 from quorate.net.requests import RequestTable
-from quorate.node.messages import Message, Probe, ProbeReply
+from quorate.node.messages import Message
 from quorate.node.peers.clocks import Clocks
 from quorate.node.reports.staleness.one_way_latencies import OneWayLatencies
-from quorate.node.store import Failure, FailureKind
 
 
 class Peers:

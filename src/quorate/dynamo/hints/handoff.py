@@ -29,11 +29,14 @@ from quorate.dynamo.gossip.gather import Answers, GatherOperation
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.hint import Hint, record_of, split_hint_key, unpack_hint
 from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.repair.bootstrap import Filling
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
+from quorate.net.messages import Status
 from quorate.node.consensus.registers import trace_in
-from quorate.node.messages import FarWrite, Message, Status, Write
+from quorate.node.messages import Message
+from quorate.node.regions.messages import FarWrite
 
 log = logging.getLogger(__name__)
 

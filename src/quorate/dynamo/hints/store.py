@@ -16,11 +16,10 @@ from quorate.base.keyspace import prefix_end
 from quorate.base.limits import EXCHANGE_RECORD_BYTES_MAX, HINTS_BYTES_IN_FLIGHT_MAX
 from quorate.base.ports import Clock, Engine, Space
 from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, record_of, split_hint_key, unpack_hint
+from quorate.dynamo.quorum.messages import FLAG_FSYNC, FLAG_KEEPS_CELLS, FLAG_REGISTER, FLAG_REPLACES_ALL
 from quorate.dynamo.versions.actor import remembers
 from quorate.dynamo.versions.record import Actor, Record, encode_record, record_of_peer
-from quorate.node import messages
 from quorate.node.consensus.registers import Merge, joined
-from quorate.node.messages import FLAG_KEEPS_CELLS, FLAG_REGISTER, FLAG_REPLACES_ALL
 from quorate.node.pages.replica.store import PageStore
 from quorate.node.retries.deduplication_store import EndingStore
 from quorate.storage.commit_queue import CommitQueue, no_waiter
@@ -118,7 +117,7 @@ class HintStore:
         if not flags & FLAG_REGISTER:
             self._endings.note(key, None if old is None else old.record, record, is_hint=True)
         if synced is None:
-            synced = bool(flags & messages.FLAG_FSYNC)
+            synced = bool(flags & FLAG_FSYNC)
         self._commits.put_hint(stored_key, stored, synced, callback, argument)
 
     def remove_if_unchanged(self, stored_key: bytes, stored: bytes) -> bool:

@@ -14,6 +14,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, Overloaded, StorageError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, canonical_name, slot_of_name, split_storage_key, storage_key
 from quorate.base.limits import (
     BYTES_PER_MS_MIN,
@@ -28,8 +29,10 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.quorum.get_operation import GetOperation, GetReply
 from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.quorum.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL
 from quorate.dynamo.quorum.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.dynamo.quorum.put_plan import PutPlan, plan_put
+from quorate.dynamo.quorum.requests import GetRequest, PutReply, PutRequest, PutResult
 from quorate.dynamo.repair.bootstrap import Filling
 from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.ring.ring import shown_region
@@ -39,6 +42,7 @@ from quorate.dynamo.versions.record import Context, Record, decode_record, encod
 from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.storage import Storage
 from quorate.dynamo.versions.write_rules import HEALTHY
+from quorate.net.messages import NO_PREVIOUS
 from quorate.net.waits import run
 from quorate.node.batches.batch_replica import BatchReplica
 from quorate.node.batches.get_batches import GetBatches
@@ -64,16 +68,16 @@ from quorate.node.leases.move_locks import Claims, first_region_ms, needs_one_co
 from quorate.node.leases.origin_nodes import Takers
 from quorate.node.leases.requeue import PutBacks
 from quorate.node.membership.current_ring import RingKeeper
-from quorate.node.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL, NO_PREVIOUS, FarWrite
 from quorate.node.pages.replica.incremental_writes import select
 from quorate.node.pages.replica.paged_puts import PagedPuts
 from quorate.node.pages.selections import LongSelection
+from quorate.node.regions.messages import FarWrite
 from quorate.node.regions.replication import FarCopies
 from quorate.node.restore.write_holds import WriteHolds
 from quorate.node.retries import ended_retries, repeat_reads, repeats
 from quorate.node.retries.late_attempts import LateAttempts
 from quorate.node.retries.retention import has_long_list
-from quorate.node.store import Failure, GetRequest, LifetimeRequest, PutReply, PutRequest, PutResult
+from quorate.node.store import LifetimeRequest
 from quorate.node.tombstones.witnesses import Witnesses, witnesses_of
 from quorate.node.transactions.lock_table import Gate
 from quorate.node.transactions.protocol import is_ordinary

@@ -20,10 +20,13 @@ from typing import TYPE_CHECKING, ClassVar, Final
 import msgspec
 
 from quorate.base.errors import DamagedRecord, PeerError, StorageError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash, split_storage_key
 from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST, ASK_ANOTHER, DONE, FAIL, FETCH, WAIT, GetTally
+from quorate.dynamo.quorum.messages import HintedRead, Read, ReadReply, Write
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
+from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.dotted_version_vectors import (
     client_context,
@@ -34,14 +37,14 @@ from quorate.dynamo.versions.dotted_version_vectors import (
 )
 from quorate.dynamo.versions.record import Record, encode_record
 from quorate.dynamo.versions.record_types import TOMBSTONE, Lifetime
+from quorate.net.messages import Status
 from quorate.net.waits import run
 from quorate.node.consensus.registers import is_being_written
 from quorate.node.crdt.rules import rules_of
 from quorate.node.expiry.key_epochs import holds_values
 from quorate.node.expiry.unread import context_without_unread
-from quorate.node.messages import HintedRead, Read, ReadReply, Status, Write
 from quorate.node.retries.late_attempts import question_about
-from quorate.node.store import Failure, GetRequest, GetResult, got
+from quorate.node.store import got
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import digest_of
 

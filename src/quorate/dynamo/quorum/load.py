@@ -11,11 +11,11 @@ from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.admission.concurrency import TARGET_MS, ConcurrencyLimit
 from quorate.base.admission.read_latency import LatencyQuantile
 from quorate.base.admission.transfers import Transfers
+from quorate.base.failure import Failure
 from quorate.base.measures import Measures
 from quorate.base.node_ports import Ports
 from quorate.base.traffic import Traffic
 from quorate.dynamo.gossip.peers import Peers
-from quorate.node.store import Failure
 
 HEDGE_FRACTION: Final = 0.05
 RETRY_FRACTION: Final = 0.05

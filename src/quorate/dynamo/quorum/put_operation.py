@@ -14,30 +14,29 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from quorate.base.errors import Overloaded, StorageError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.base.limits import BYTES_PER_MS_MIN
 from quorate.dynamo.quorum import second_rounds
-from quorate.dynamo.quorum.put_plan import PutPlan, next_fallback, plan_again
-from quorate.dynamo.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
-from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
-from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.node.buckets.live_buckets import RETIRED
-from quorate.node.crdt.early_results import Forwarder
-from quorate.node.messages import (
+from quorate.dynamo.quorum.messages import (
     FLAG_CHANGES_CELLS,
     FLAG_KEEPS_CELLS,
     FLAG_REPLACES_ALL,
-    NO_PREVIOUS,
     Contested,
-    Edit,
     HintedWrite,
-    PagesPush,
-    PartialWrite,
-    Status,
     Write,
     WriteReply,
 )
-from quorate.node.store import Failure, PutReply, PutResult
+from quorate.dynamo.quorum.put_plan import PutPlan, next_fallback, plan_again
+from quorate.dynamo.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
+from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
+from quorate.dynamo.quorum.requests import PutReply, PutResult
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.net.messages import NO_PREVIOUS, Status
+from quorate.node.buckets.live_buckets import RETIRED
+from quorate.node.crdt.early_results import Forwarder
+from quorate.node.crdt.messages import Edit, PartialWrite
+from quorate.node.pages.messages import PagesPush
 from quorate.node.tombstones.witnesses import Witnesses
 from quorate.storage.envelope import digest_of
 

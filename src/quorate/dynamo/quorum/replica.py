@@ -18,6 +18,21 @@ from quorate.base.limits import CELLS_BYTES_MAX, IN_FLIGHT_REQUESTS_MAX, LISTED_
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.base.read_only import Fence
+from quorate.dynamo.quorum.messages import (
+    FLAG_CHANGES_CELLS,
+    FLAG_FSYNC,
+    FLAG_LAST_WRITE_WINS,
+    FLAG_REGISTER,
+    FLAG_REPLACES_ALL,
+    Contested,
+    ForwardReply,
+    HintedRead,
+    HintedWrite,
+    Read,
+    ReadReply,
+    Write,
+    WriteReply,
+)
 from quorate.dynamo.quorum.second_round import Told, told
 from quorate.dynamo.repair.bootstrap import Filling
 from quorate.dynamo.ring.buckets import DEFAULTS
@@ -27,37 +42,17 @@ from quorate.dynamo.versions.record import Record, decode_record, encode_record,
 from quorate.dynamo.versions.records import CommitCallback
 from quorate.dynamo.versions.storage import Storage
 from quorate.net.dispatch import Handler
-from quorate.node import messages
+from quorate.net.messages import Status
 from quorate.node.buckets.bucket_ranges import live_records
 from quorate.node.consensus.registers import is_being_written
 from quorate.node.crdt.edits import edited
+from quorate.node.crdt.messages import EarlyResult, PartialWrite
 from quorate.node.expiry.key_epochs import lives
+from quorate.node.listing.messages import UNKNOWN_DIGEST, Scan, ScannedKey, ScannedPartition, ScanPosition, ScanReply
 from quorate.node.membership.current_ring import RingKeeper
-from quorate.node.messages import (
-    FLAG_CHANGES_CELLS,
-    FLAG_FSYNC,
-    FLAG_LAST_WRITE_WINS,
-    FLAG_REGISTER,
-    FLAG_REPLACES_ALL,
-    UNKNOWN_DIGEST,
-    Contested,
-    EarlyResult,
-    ForwardReply,
-    HintedRead,
-    HintedWrite,
-    PagesPush,
-    PartialWrite,
-    Read,
-    ReadReply,
-    Scan,
-    ScannedKey,
-    ScannedPartition,
-    Status,
-    Write,
-    WriteReply,
-)
 from quorate.node.pages.conflicts import Contest, contest_if_paged
 from quorate.node.pages.layout import paged_bytes
+from quorate.node.pages.messages import PagesPush
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.replica.conflicts import Contests
 from quorate.node.retries.deduplication import attempts_in_doubt
@@ -395,7 +390,7 @@ class Replica:
         return found
 
     def _scan_partition(
-        self, message: Scan, position: messages.ScanPosition, budget: _ScanBudget, now_ms: int
+        self, message: Scan, position: ScanPosition, budget: _ScanBudget, now_ms: int
     ) -> tuple[list[ScannedKey], bool]:
         bucket = message.bucket
         begin = listed_key(position.partition, bucket, message.prefix)
@@ -473,18 +468,18 @@ class Replica:
             return
         if message.ring_version != self._view.version:
             if self._rings.admits(member, message, age_ms) is False:
-                self._send(member, messages.ScanReply(message.id, Status.STALE_RING, []))
+                self._send(member, ScanReply(message.id, Status.STALE_RING, []))
             return
         scheme = max([view.scheme for view in self._view.listed(message.bucket)])
         if any(
             self._filling.may_lack_keys(position.partition, scheme) or self.abstains(position.partition, message.bucket)
             for position in message.positions
         ):
-            self._send(member, messages.ScanReply(message.id, Status.NOT_READY, []))
+            self._send(member, ScanReply(message.id, Status.NOT_READY, []))
             return
         try:
             partitions = self.scan(message)
         except StorageError:
-            self._send(member, messages.ScanReply(message.id, Status.FENCED, []))
+            self._send(member, ScanReply(message.id, Status.FENCED, []))
             return
-        self._send(member, messages.ScanReply(message.id, Status.OK, partitions))
+        self._send(member, ScanReply(message.id, Status.OK, partitions))

@@ -58,6 +58,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from quorate.dynamo.quorum.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
 from quorate.dynamo.versions.dotted_version_vectors import context_of, has_operation, latest_of, lists_as_ended, winner
 from quorate.dynamo.versions.record import Context, Record, Sibling, VersionVector
 from quorate.dynamo.versions.record_types import CONTEXT_MARKS_MAX, LIFETIME_CHANGED, TOMBSTONE
@@ -65,7 +66,6 @@ from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.node.crdt.elements import has_names, latest_time
 from quorate.node.crdt.merge import before_each
 from quorate.node.crdt.sums import marks_for, marks_in
-from quorate.node.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
 
 
 def beside(own: Sibling, record: Record, last_write_wins: bool, cells_follow: bool) -> Context | None:

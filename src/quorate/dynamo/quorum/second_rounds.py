@@ -13,13 +13,14 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from quorate.base.errors import PeerError
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.messages import Contested
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.versions.dotted_version_vectors import join_contexts
 from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record, record_of_peer
 from quorate.dynamo.versions.record_types import Paged
-from quorate.node.messages import Contested
 from quorate.node.pages.conflicts import reset_of
 from quorate.node.pages.layout import roots_of
-from quorate.node.store import Failure, PutResult
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

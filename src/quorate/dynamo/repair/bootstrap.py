@@ -49,7 +49,7 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
 from quorate.node.membership.plans.advance import sources_awaited
-from quorate.node.messages import StoreState
+from quorate.node.peers.messages import StoreState
 from quorate.storage.documents import opened, sealed
 
 log = logging.getLogger(__name__)

@@ -44,28 +44,27 @@ from quorate.base.node_ports import Ports
 from quorate.base.read_only import Fence
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.repair.blocks import BlockMerge
 from quorate.dynamo.repair.bootstrap import Filling
 from quorate.dynamo.repair.leaf_scan import LeafScan
 from quorate.dynamo.repair.merkle import HashTree, children, widths
-from quorate.dynamo.repair.reconcile import Entry, bounds_of_bucket
-from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.record import decode_record
-from quorate.dynamo.versions.storage import Storage
-from quorate.net.waits import Wait, admission, answer, pause, run, together
-from quorate.node.messages import (
+from quorate.dynamo.repair.messages import (
     FillKeys,
     LeafKeys,
     LeafKeysReply,
-    Message,
-    Status,
     TreeRoots,
     TreeRootsReply,
     TreeSums,
     TreeSumsReply,
-    Write,
-    WriteReply,
 )
+from quorate.dynamo.repair.reconcile import Entry, bounds_of_bucket
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.record import decode_record
+from quorate.dynamo.versions.storage import Storage
+from quorate.net.messages import Status
+from quorate.net.waits import Wait, admission, answer, pause, run, together
+from quorate.node.messages import Message
 from quorate.node.pages.layout import may_be_paged
 
 log = logging.getLogger(__name__)

@@ -30,22 +30,22 @@ from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.repair.bootstrap import Filling
 from quorate.dynamo.repair.leaf_scan import LeafScan
 from quorate.dynamo.repair.merkle import widths
-from quorate.dynamo.repair.reconcile import Comparison, check_listing
-from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
-from quorate.net.waits import admission, run
-from quorate.node.membership.current_ring import RingKeeper
-from quorate.node.membership.plans.bootstrap import PlanFilling
-from quorate.node.messages import (
+from quorate.dynamo.repair.messages import (
     FillKeys,
     LeafKeys,
     LeafKeysReply,
-    Status,
     TreeRoots,
     TreeRootsReply,
     TreeSums,
     TreeSumsReply,
 )
+from quorate.dynamo.repair.reconcile import Comparison, check_listing
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.storage import Storage
+from quorate.net.messages import Status
+from quorate.net.waits import admission, run
+from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.plans.bootstrap import PlanFilling
 from quorate.node.pages.layout import may_be_paged
 
 log = logging.getLogger(__name__)

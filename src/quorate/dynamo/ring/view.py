@@ -13,15 +13,14 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from quorate.base.keyspace import ALL_BUCKETS, bucket_name, split_storage_key
+from quorate.dynamo.quorum.messages import FLAG_FSYNC, FLAG_LAST_WRITE_WINS, FLAG_REGISTER
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, majority
 from quorate.dynamo.ring.joint import JointPlacement, JointPlacements, Scheme, changes_nothing
 from quorate.dynamo.ring.metadata import ClusterMetadata, read_ring
 from quorate.dynamo.ring.regions import TOGETHER, region_of, regions_of
 from quorate.dynamo.ring.transition import Side, StagedRing, side_of
-from quorate.node import messages
 from quorate.node.membership.plans.advance import Quorum
 from quorate.node.membership.plans.succession import converted_bucket
-from quorate.node.messages import FLAG_REGISTER
 from quorate.node.users.users import covers
 
 
@@ -156,8 +155,8 @@ class BucketView:
         self.shows_one = properties.conflicts != "siblings"
         """Readers see the latest value only, also of siblings that were written before the property was set."""
         self.flags = (
-            (messages.FLAG_FSYNC if self.synced else 0)
-            | (messages.FLAG_LAST_WRITE_WINS if self.last_write_wins else 0)
+            (FLAG_FSYNC if self.synced else 0)
+            | (FLAG_LAST_WRITE_WINS if self.last_write_wins else 0)
             | (FLAG_REGISTER if self.serialised else 0)
         )
 

@@ -19,6 +19,7 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import key_hash
 from quorate.base.limits import SIBLINGS_MAX
 from quorate.base.ports import Clock
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import member_of, remembers, unobstructed, vouches
 from quorate.dynamo.versions.dotted_version_vectors import (
@@ -60,6 +61,7 @@ from quorate.dynamo.versions.record import (
 from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.version_vectors import covers, descends, end_of_block
 from quorate.dynamo.versions.write_rules import HEALTHY, Rules
+from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt.changes import EXCHANGE, PATCH, Change
 from quorate.node.crdt.conditional_writes import can_follow
 from quorate.node.crdt.elements import has_names
@@ -75,12 +77,10 @@ from quorate.node.expiry.unread import (
     with_unread,
     without_strings,
 )
-from quorate.node.messages import NO_PREVIOUS
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.partial_records import RecordWrite
 from quorate.node.retries.operations import ENDED, FOREIGN_CONTEXT, done_before, stands_alone
 from quorate.node.retries.retention import time_of_retry
-from quorate.node.store import PutRequest, PutResult
 
 Coordinated = tuple[PutResult, bytes, int, int, bool]
 """What a put leads to: its result, the new record's bytes and marker, the digest it was built on (or `NO_PREVIOUS`),

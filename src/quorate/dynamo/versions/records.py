@@ -24,9 +24,9 @@ from quorate.dynamo.versions.actor import remembers
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.record import Record, encode_record, record_of_peer
+from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt.arrivals import NOTHING_KNOWN, Arrivals
 from quorate.node.crdt.decoded_records import DecodedRecords
-from quorate.node.messages import NO_PREVIOUS
 from quorate.node.pages.conflicts import contest_if_paged
 from quorate.node.pages.layout import is_paged
 from quorate.node.pages.replica.store import PageStore

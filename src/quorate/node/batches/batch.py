@@ -18,9 +18,12 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from quorate.base.errors import PeerError
+from quorate.dynamo.quorum.messages import Contested, ReadReply, WriteReply
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.node.messages import Contested, Message, ReadBatchReply, ReadReply, Status, WriteBatchReply, WriteReply
+from quorate.net.messages import Status
+from quorate.node.batches.messages import ReadBatchReply, WriteBatchReply
+from quorate.node.messages import Message
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

@@ -13,21 +13,13 @@ from quorate.base.keyspace import is_storage_key
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import Fence
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
+from quorate.dynamo.quorum.messages import FLAG_FSYNC, FLAG_REGISTER, Read, Write
 from quorate.dynamo.repair.bootstrap import Filling
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
 from quorate.net.dispatch import Dispatch, Handler
-from quorate.node.messages import (
-    FLAG_FSYNC,
-    FLAG_REGISTER,
-    Read,
-    ReadBatch,
-    ReadBatchReply,
-    Status,
-    Write,
-    WriteBatch,
-    WriteBatchReply,
-)
+from quorate.net.messages import Status
+from quorate.node.batches.messages import ReadBatch, ReadBatchReply, WriteBatch, WriteBatchReply
 
 _OK: Final = int(Status.OK)
 _FENCED: Final = int(Status.FENCED)

@@ -12,11 +12,13 @@ import msgspec
 from quorate.base.errors import StorageError
 from quorate.dynamo.quorum.get_operation import GetOperation, GetReply, outcome_of, result_of, without_unread
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
+from quorate.dynamo.quorum.messages import ReadReply, WriteReply
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record
+from quorate.net.messages import Status
 from quorate.node.batches.batch import Batch, Batched
-from quorate.node.messages import BATCH_REQUESTS_MAX, BATCHED_RECORD_BYTES_MAX, ReadBatch, ReadReply, Status, WriteReply
+from quorate.node.batches.messages import BATCH_REQUESTS_MAX, BATCHED_RECORD_BYTES_MAX, ReadBatch
 from quorate.node.retries.deduplication import attempts_in_doubt
 
 if TYPE_CHECKING:

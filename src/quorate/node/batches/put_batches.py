@@ -8,20 +8,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
+from quorate.dynamo.quorum.messages import ReadReply, WriteReply
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
+from quorate.dynamo.quorum.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.net.messages import NO_PREVIOUS
 from quorate.node.batches.batch import Batch, Batched
-from quorate.node.messages import (
-    BATCH_REQUESTS_MAX,
-    BATCHED_RECORD_BYTES_MAX,
-    NO_PREVIOUS,
-    ReadReply,
-    WriteBatch,
-    WriteReply,
-)
-from quorate.node.store import PutReply, PutResult
+from quorate.node.batches.messages import BATCH_REQUESTS_MAX, BATCHED_RECORD_BYTES_MAX, WriteBatch
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

@@ -24,6 +24,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.peers import Peers
@@ -38,6 +39,7 @@ from quorate.node.buckets.bucket_epochs import UNUSED
 from quorate.node.buckets.bucket_survey import Survey, survey
 from quorate.node.buckets.table_names import is_for_tables
 from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.messages import StandingAsk
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.advance import Quorum
 from quorate.node.membership.plans.obstacles import no_majority, removal_of
@@ -49,8 +51,7 @@ from quorate.node.membership.plans.succession import (
     with_buckets,
     with_changes,
 )
-from quorate.node.messages import StandingAsk
-from quorate.node.store import Admin, Failure
+from quorate.node.store import Admin
 from quorate.node.transactions.partial_transactions import moves_any
 from quorate.node.transactions.trace_survey import TraceSurvey
 

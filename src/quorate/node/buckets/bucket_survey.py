@@ -17,8 +17,10 @@ from quorate.dynamo.hints.store import HintStore
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import ClusterView
+from quorate.net.messages import Status
 from quorate.net.waits import answers, pause, together
-from quorate.node.messages import SCAN_PARTITIONS_MAX, Scan, ScannedPartition, ScanPosition, Status, StatusRequest
+from quorate.node.listing.messages import SCAN_PARTITIONS_MAX, Scan, ScannedPartition, ScanPosition
+from quorate.node.reports.messages import StatusRequest
 
 TIMEOUT_MS: Final = 1_000
 

@@ -30,22 +30,24 @@ from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
 from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.repair.bootstrap import Filling
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.dynamo.versions.record_types import Pending
 from quorate.dynamo.versions.storage import Storage
+from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, answer, answers, pause, run, together
 from quorate.node.buckets.conversion_rules import revives_cells, settled
 from quorate.node.buckets.revived_elements import without_revived
 from quorate.node.consensus.registers import pending_in
 from quorate.node.membership.current_ring import RingKeeper
 from quorate.node.membership.plans.bootstrap import PlanFilling
-from quorate.node.messages import HoldsAsk, Read, Status, Write
 from quorate.node.pages.layout import may_be_paged
 from quorate.node.retries.deduplication import attempts_in_doubt
 from quorate.node.retries.late_attempts import LateAttempts
+from quorate.node.tombstones.messages import HoldsAsk
 from quorate.storage.envelope import unpack
 
 log = logging.getLogger(__name__)

@@ -24,8 +24,8 @@ from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.net.waits import admission, answers, pause, run, survive
 from quorate.node.buckets.bucket_ranges import first_bucket
 from quorate.node.buckets.late_writes import LateWrites
+from quorate.node.buckets.messages import DroppedAsk, DroppedReply
 from quorate.node.consensus.registers import pending_in
-from quorate.node.messages import DroppedAsk, DroppedReply
 from quorate.node.transactions.recovery import Recovery
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import unpack

@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.peers import Peers
@@ -27,11 +28,12 @@ from quorate.net.waits import Wait, answers, pause, run
 from quorate.node.buckets.bucket_epochs import BucketGenerations
 from quorate.node.buckets.late_write_rules import REPLY_DELAY_MS, could_acknowledge
 from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.messages import StandingAsk
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority
-from quorate.node.messages import StandingAsk, StatusRequest
+from quorate.node.reports.messages import StatusRequest
 from quorate.node.restore.write_holds import WriteHolds
-from quorate.node.store import Admin, BucketGenerationStep, Failure
+from quorate.node.store import Admin, BucketGenerationStep
 from quorate.node.transactions.partial_transactions import LostDisks
 from quorate.node.transactions.trace_survey import TraceSurvey
 

@@ -35,7 +35,7 @@ from quorate.net.waits import admission, answers, pause, run, survive
 from quorate.node.buckets.bucket_epochs import ENTRIES_MAX, BucketGenerations
 from quorate.node.buckets.bucket_ranges import first_bucket
 from quorate.node.buckets.late_write_rules import Span, joined, written_in
-from quorate.node.messages import ContactAsk, ContactReply
+from quorate.node.buckets.messages import ContactAsk, ContactReply
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.partial_records import paged_if_large
 from quorate.storage.envelope import unpack

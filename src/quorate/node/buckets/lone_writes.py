@@ -13,11 +13,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from quorate.base.errors import Overloaded
+from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.net.waits import answer
 from quorate.node.buckets.late_write_rules import CONTACT_MS
-from quorate.node.messages import ContactAsk, ContactReply
-from quorate.node.store import Failure, PutRequest
+from quorate.node.buckets.messages import ContactAsk, ContactReply
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

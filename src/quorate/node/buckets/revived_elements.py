@@ -10,6 +10,7 @@ from __future__ import annotations
 from functools import partial
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.steps import Wait
 from quorate.dynamo.versions.record import Record
 from quorate.node.buckets.conversion_rules import revived_members_before, without_revived_cells
@@ -17,7 +18,6 @@ from quorate.node.pages.layout import roots_of
 from quorate.node.pages.puts import without_older
 from quorate.node.pages.replica.store import PageStore
 from quorate.node.pages.selections import LongSelection
-from quorate.node.store import Failure
 
 
 async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: int) -> Record | None:

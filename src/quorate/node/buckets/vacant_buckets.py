@@ -29,9 +29,9 @@ from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.net.waits import Wait, answers, pause, run, survive, together
 from quorate.node.buckets.bucket_changes import known_everywhere
 from quorate.node.buckets.bucket_epochs import FREED_TOGETHER_MAX, BucketGenerations
+from quorate.node.buckets.messages import VacantAsk, VacantReply
 from quorate.node.buckets.table_names import BUCKET_PREFIX
 from quorate.node.membership.paxos.decisions import RingDecisions
-from quorate.node.messages import VacantAsk, VacantReply
 
 LOOK_INTERVAL_MS: Final = 1_000
 IDLE_INTERVAL_MS: Final = 30_000

@@ -18,10 +18,11 @@ from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot
 from quorate.dynamo.versions.storage import Storage
 from quorate.net.dispatch import Handler
+from quorate.net.messages import Status
+from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.node.consensus.register_store import Held, marker_after
 from quorate.node.consensus.registers import ROUND_MAX, pending_of, register_of_peer
 from quorate.node.membership.current_ring import RingKeeper
-from quorate.node.messages import RegisterAccept, RegisterAsk, RegisterReply, Status
 from quorate.node.pages.layout import may_be_paged
 
 _OK: Final = int(Status.OK)

@@ -21,10 +21,11 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
 from quorate.base.limits import KIB
+from quorate.dynamo.quorum.requests import Delivery, GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.record_types import Receipt, Sender
 from quorate.node.retries.operations import FORGOTTEN
-from quorate.node.store import Delivery, Failure, GetResult, PutRequest, PutResult
 
 RECEIPTS_BYTES_MAX: Final = 256 * KIB
 """Of all replies that one register stores."""

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import PutReply, PutRequest, PutResult
 from quorate.node.crdt.changes import ALWAYS, ASSIGN, GET_AND_EXPIRE, IF_PRESENT, Change
 from quorate.node.crdt.elements import EXPIRY
-from quorate.node.store import Failure, LifetimeRequest, LifetimeResult, PutReply, PutRequest, PutResult
+from quorate.node.store import LifetimeRequest, LifetimeResult
 
 
 def change_register_lifetime(

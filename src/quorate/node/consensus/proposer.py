@@ -21,16 +21,20 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from msgspec.structs import replace
 
 from quorate.base.errors import Overloaded, PeerError, StorageError
+from quorate.base.failure import Failure, FailureKind
 from quorate.base.limits import RECORD_BYTES_MAX
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
+from quorate.dynamo.quorum.requests import Delivery, PutRequest
 from quorate.dynamo.ring.joint import is_copied
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Actor, Dot, Record
 from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot, Register
 from quorate.dynamo.versions.version_vectors import covers
+from quorate.net.messages import Status
 from quorate.node.buckets.live_buckets import RETIRED
 from quorate.node.consensus.events import OwnEvents
+from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.node.consensus.register_values import RegisterValue, Request, Result
 from quorate.node.consensus.registers import (
     Majority,
@@ -44,13 +48,12 @@ from quorate.node.consensus.registers import (
 )
 from quorate.node.crdt.changes import long_write_ms
 from quorate.node.crdt.key_queues import WaitingRequest
-from quorate.node.messages import PagesPush, RegisterAccept, RegisterAsk, RegisterReply, Status
 from quorate.node.pages.incremental_write import Unrehearsed
 from quorate.node.pages.layout import is_paged
+from quorate.node.pages.messages import PagesPush
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.replica.incremental_writes import REHEARSALS_MAX, rehearse
 from quorate.node.retries.operations import FORGOTTEN
-from quorate.node.store import Delivery, Failure, FailureKind, PutRequest
 from quorate.node.transactions import intents
 from quorate.node.transactions.intents import Blocked
 from quorate.node.transactions.protocol import APPLY, RESERVE, is_ordinary, needs_lasting_marks, needs_sync

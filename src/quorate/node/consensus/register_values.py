@@ -23,9 +23,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, WrongType
+from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash
 from quorate.base.limits import ENDED_MAX, REGISTER_OPERATIONS_MAX
 from quorate.base.ports import Clock
+from quorate.dynamo.quorum.requests import Delivery, GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.dotted_version_vectors import context_of, has_ended, kind_of, update, with_needed_retries
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Context, Dot, Record
 from quorate.dynamo.versions.record_types import Sender
@@ -42,7 +44,7 @@ from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.partial_records import RecordWrite
 from quorate.node.retries.operations import ENDED, FOREIGN_CONTEXT, done_before
 from quorate.node.retries.retention import has_long_list
-from quorate.node.store import Delivery, Failure, GetRequest, GetResult, PutRequest, PutResult, got
+from quorate.node.store import got
 
 Request = GetRequest | PutRequest
 Result = GetResult | PutResult | Failure

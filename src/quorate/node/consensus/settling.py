@@ -15,11 +15,11 @@ from quorate.base.keyspace import split_storage_key
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.base.node_ports import Ports
 from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record_types import Ballot, Context
 from quorate.node.consensus.promises import Promises
 from quorate.node.crdt.changes import IF_ABSENT, IF_UNCHANGED
-from quorate.node.store import PutRequest
 
 INTERVAL_MS: Final = 2.0 * REQUEST_TIMEOUT_DEFAULT_MS
 """A promise that is still there after so long belongs to nobody."""

@@ -35,6 +35,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.peers import Peers
@@ -43,11 +44,10 @@ from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
 from quorate.net.dispatch import Handler
+from quorate.node.consensus.messages import Renewal
 from quorate.node.membership.current_ring import RingKeeper
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.paxos.ledger import Memory
-from quorate.node.messages import Renewal
-from quorate.node.store import Failure
 from quorate.storage.documents import opened, sealed
 
 log = logging.getLogger(__name__)

@@ -20,7 +20,7 @@ from quorate.base.errors import Overloaded, StorageError
 from quorate.base.keyspace import storage_key
 from quorate.dynamo.versions.record_types import Context, KeyName
 from quorate.dynamo.versions.version_vectors import descends
-from quorate.node.messages import KeyChanged, WatchKey
+from quorate.node.consensus.messages import KeyChanged, WatchKey
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

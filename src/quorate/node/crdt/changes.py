@@ -79,7 +79,7 @@ IF_LESS: Final = 8
 IF_KEY_PRESENT: Final = 16
 """If the key holds anything."""
 IF_UNCHANGED: Final = 32
-"""Of a whole put (`node.store.PutRequest`), or of `only_if_unchanged`."""
+"""Of a whole put (`dynamo.quorum.requests.PutRequest`), or of `only_if_unchanged`."""
 IF_SCORE_WITHIN: Final = 64
 """Of a `REMOVE` in a sorted set: if the score is between the two in `value`, or equal to one."""
 

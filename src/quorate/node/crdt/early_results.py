@@ -13,8 +13,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from quorate.node.messages import EarlyResult, ForwardReply, Message
-from quorate.node.store import PutResult
+from quorate.dynamo.quorum.messages import ForwardReply
+from quorate.dynamo.quorum.requests import PutResult
+from quorate.node.crdt.messages import EarlyResult
+from quorate.node.messages import Message
 
 
 class Forwarder:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from quorate.base.errors import PeerError
-from quorate.node.messages import EDITS_MAX, Edit
+from quorate.node.crdt.messages import EDITS_MAX, Edit
 
 if TYPE_CHECKING:
     from mypy_extensions import i64

@@ -19,10 +19,12 @@ from typing import TYPE_CHECKING, Any, Final
 from quorate.base.keyspace import split_storage_key
 from quorate.base.steps import Wait
 from quorate.dynamo.gossip.gather import Answers, ask
+from quorate.dynamo.quorum.messages import FLAG_CHANGES_CELLS, FLAG_REPLACES_ALL, Read, ReadReply
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.net.dispatch import Handler
+from quorate.net.messages import Status
 from quorate.node.batches.put_batches import BatchedPut, PutBatch
-from quorate.node.messages import FLAG_CHANGES_CELLS, FLAG_REPLACES_ALL, Read, ReadAfterPuts, ReadReply, Status
+from quorate.node.crdt.messages import ReadAfterPuts
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

@@ -23,12 +23,15 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorate.base.errors import CallerError, Overloaded, PeerError, StorageError, WrongType
+from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash, split_storage_key
 from quorate.base.limits import OPEN_PUT_WAITS_MAX
 from quorate.base.steps import run
 from quorate.dynamo.quorum.get_operation import GetOperation
+from quorate.dynamo.quorum.messages import FLAG_CHANGES_CELLS, Contested
 from quorate.dynamo.quorum.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.dynamo.quorum.put_plan import PutPlan
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.actor import ACTOR_MAX, member_of, remembers
@@ -37,6 +40,7 @@ from quorate.dynamo.versions.last_write_wins import unbeaten
 from quorate.dynamo.versions.record import Record, encode_record, record_of_peer
 from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.write_rules import Rules
+from quorate.net.messages import NO_PREVIOUS
 from quorate.node.buckets.live_buckets import RETIRED
 from quorate.node.crdt.changes import ADD, ASSIGN, DELETE, EXCHANGE, RAISE, Change, is_long, keeps_lifetime
 from quorate.node.crdt.conditional_writes import is_conditional
@@ -44,6 +48,7 @@ from quorate.node.crdt.early_results import Forwarder
 from quorate.node.crdt.edits import edits_between
 from quorate.node.crdt.elements import EXPIRY
 from quorate.node.crdt.key_queues import WaitingRequest
+from quorate.node.crdt.messages import Edit
 from quorate.node.crdt.missed_writes import FirstEvent, Reply, last_writer, need_no_read, put_writers, replies_of
 from quorate.node.crdt.open_puts import records_after
 from quorate.node.crdt.rules import rules_of
@@ -60,14 +65,14 @@ from quorate.node.leases.lease_rules import (
 from quorate.node.leases.lease_table import WRITE, is_of_move, takes_turn
 from quorate.node.leases.leases import Turn, are_majorities, no_majority_to_take
 from quorate.node.leases.taken_spans import shows_increments
-from quorate.node.messages import FLAG_CHANGES_CELLS, NO_PREVIOUS, Contested, Edit, PagesPush
 from quorate.node.pages.incremental_write import Rehearsal
 from quorate.node.pages.layout import is_paged
 from quorate.node.pages.long_writes import adapts
+from quorate.node.pages.messages import PagesPush
 from quorate.node.pages.partial_records import Excerpt, RecordWrite
 from quorate.node.pages.replica.incremental_writes import REHEARSALS_MAX, rehearse, select
 from quorate.node.pages.selections import LongSelection
-from quorate.node.store import Failure, GetResult, PutResult, written_context
+from quorate.node.store import written_context
 from quorate.node.tombstones.witnesses import Witnesses
 from quorate.storage.commit_queue import no_waiter
 

@@ -12,9 +12,12 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from msgspec.structs import replace
 
 from quorate.base.errors import PeerError
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.messages import ForwardReply
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
-from quorate.node.messages import ForwardLifetime, ForwardReply
-from quorate.node.store import Failure, GetResult, LifetimeRequest, LifetimeResult, PutResult
+from quorate.node.expiry.messages import ForwardLifetime
+from quorate.node.store import LifetimeRequest, LifetimeResult
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

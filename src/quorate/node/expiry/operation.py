@@ -22,21 +22,23 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.quorum.put_plan import plan_record
+from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.dotted_version_vectors import change_lifetime, context_of
 from quorate.dynamo.versions.last_write_wins import unbeaten
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt.changes import GET_AND_EXPIRE, IF_KEY_PRESENT, SWAP_LIFETIME, Change
 from quorate.node.crdt.elements import EXPIRY, has_names
 from quorate.node.expiry.forward import LifetimeForward
 from quorate.node.leases.lease_table import LIFETIME
 from quorate.node.leases.leases import OVERTAKEN, Turn
-from quorate.node.messages import NO_PREVIOUS
-from quorate.node.store import Failure, GetResult, LifetimeRequest, LifetimeResult, PutRequest, PutResult
+from quorate.node.store import LifetimeRequest, LifetimeResult
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.gossip.gather import Answers
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.replica import Replica
 from quorate.node.indexes.builds import Build
-from quorate.node.store import Failure
 
 
 def complete(

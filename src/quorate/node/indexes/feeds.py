@@ -13,19 +13,21 @@ from itertools import islice
 from typing import Final
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.replica import Replica
+from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause, run
 from quorate.node.indexes.backfill import RECORDS_PER_OPERATION, RETRY_MS
 from quorate.node.indexes.coverage import complete, uncovered
 from quorate.node.indexes.entries import IndexEntries
 from quorate.node.indexes.feed_list import Feed
 from quorate.node.indexes.feed_protocol import POLL_MS, START_AGAIN, FeedList, FeedRequest, Position
-from quorate.node.messages import FeedAsk, FeedReply, Message, Status
-from quorate.node.store import Failure
+from quorate.node.indexes.messages import FeedAsk, FeedReply
+from quorate.node.messages import Message
 
 log = logging.getLogger(__name__)
 

@@ -13,17 +13,19 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, SLOTS
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.replica import Replica
+from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause
 from quorate.node.indexes.coverage import complete, uncovered
 from quorate.node.indexes.entries import IndexEntries
+from quorate.node.indexes.messages import IndexAsk, IndexReply
 from quorate.node.indexes.queries import EntriesPage, EntriesRequest, merged
 from quorate.node.membership.current_ring import RingKeeper
-from quorate.node.messages import IndexAsk, IndexReply, Message, Status
-from quorate.node.store import Failure
+from quorate.node.messages import Message
 
 ATTEMPTS_MAX: Final = 3
 RING_DELAY_MS: Final = 20

@@ -8,6 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, StorageError
+from quorate.base.failure import Failure
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.ring.metadata import ClusterMetadata
@@ -19,12 +20,11 @@ from quorate.node.indexes.entries import IndexEntries
 from quorate.node.indexes.feed_protocol import FeedList, FeedRequest
 from quorate.node.indexes.feeds import Feeds
 from quorate.node.indexes.lookup import Lookup
+from quorate.node.indexes.messages import IndexProgressAsk, IndexProgressReply
 from quorate.node.indexes.queries import EntriesPage, EntriesRequest, IndexDocument, IndexesDocument
 from quorate.node.membership.current_ring import RingKeeper
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority
-from quorate.node.messages import IndexProgressAsk, IndexProgressReply
-from quorate.node.store import Failure
 
 PROGRESS_TIMEOUT_MS: Final = 500
 

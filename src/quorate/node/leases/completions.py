@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.dynamo.gossip.gather import Answers
 from quorate.dynamo.ring.buckets import majority
+from quorate.net.messages import Status
 from quorate.net.waits import Wait, answers_until
 from quorate.node.leases.leases import are_majorities
+from quorate.node.leases.messages import ReceiptsAsk, ReceiptsReply, ReceiptsWrite
 from quorate.node.leases.takes import Receipt
-from quorate.node.messages import Message, ReceiptsAsk, ReceiptsReply, ReceiptsWrite, Status
+from quorate.node.messages import Message
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

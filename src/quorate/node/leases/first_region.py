@@ -18,19 +18,22 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX
 from quorate.dynamo.quorum.get_operation import GetOperation
+from quorate.dynamo.quorum.messages import FLAG_MAJORITY
+from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.joint import JointPlacement
 from quorate.dynamo.ring.ring import shown_region
 from quorate.dynamo.ring.view import Placement
+from quorate.net.messages import Status
 from quorate.net.waits import Wait, answer, pause, run
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.leases.lease_table import HOLD_MS, TAKE, may_drain
 from quorate.node.leases.leases import ASK_AGAIN_MS, OVERTAKEN, Turn, are_majorities, no_majority_to_take, turn_sides
 from quorate.node.leases.takes import Receipt
-from quorate.node.messages import FLAG_MAJORITY, FarWrite, Status
-from quorate.node.store import Failure, GetResult, PutRequest, PutResult
+from quorate.node.regions.messages import FarWrite
 from quorate.storage.commit_queue import no_waiter
 
 if TYPE_CHECKING:

@@ -10,8 +10,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.base.limits import TAKE_IN_DOUBT_MS_MAX
+from quorate.dynamo.quorum.requests import PutRequest, PutResult, Taker
 from quorate.dynamo.ring.transition import StagedRing
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.net.waits import Wait, pause
@@ -19,7 +21,7 @@ from quorate.node.crdt.changes import CLAIM_SOURCE, EXCHANGE, RELEASE, Change, O
 from quorate.node.leases.completions import Forgotten, Sides
 from quorate.node.leases.leases import take_sides
 from quorate.node.leases.takes import Receipt, Take, is_known, removal_of, rivals_of, share_of
-from quorate.node.store import TAKEN_BY_ANOTHER, Failure, PutRequest, PutResult, Taker
+from quorate.node.store import TAKEN_BY_ANOTHER
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

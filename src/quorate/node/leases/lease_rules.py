@@ -14,13 +14,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.view import Placement
 from quorate.node.crdt.changes import CLAIM_SOURCE, CLEAR, EXCHANGE, IF_UNCHANGED, PATCH, Change
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.leases.lease_table import may_drain, takes_data, takes_turn
 from quorate.node.leases.leases import OVERTAKEN, Turn, no_majority_to_take
-from quorate.node.store import Failure, PutRequest
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

@@ -12,15 +12,16 @@ from collections.abc import Callable, Collection, Iterable
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS, TIME_MAX
 from quorate.dynamo.versions.record import Record
+from quorate.net.messages import NO_PREVIOUS, Status
 from quorate.node.leases.lease_table import FIRST_REGION_ROUND_TRIPS, HOLD_MS, TAKE, Grant, TurnTable
-from quorate.node.messages import NO_PREVIOUS, Status, TurnAsk, TurnEnd, TurnReply
+from quorate.node.leases.messages import TurnAsk, TurnEnd, TurnReply
 from quorate.node.retries.deduplication import attempts_in_doubt, siblings_in
-from quorate.node.store import Failure
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

@@ -6,11 +6,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
+from quorate.base.failure import Failure
 from quorate.net.waits import Wait
 from quorate.node.leases.first_region import FirstRegionTurn, taken
 from quorate.node.leases.lease_table import MOVE
 from quorate.node.leases.leases import Turn, no_majority_to_take
-from quorate.node.store import Failure
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

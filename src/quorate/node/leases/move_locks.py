@@ -27,12 +27,16 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, StorageError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
+from quorate.dynamo.quorum.messages import ForwardPut
+from quorate.dynamo.quorum.requests import PutReply, PutRequest, PutResult
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.dotted_version_vectors import context_of
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
+from quorate.net.messages import NO_PREVIOUS
 from quorate.net.waits import run
 from quorate.node.crdt.changes import (
     CLAIM_SOURCE,
@@ -48,12 +52,10 @@ from quorate.node.crdt.elements import EXPIRY
 from quorate.node.crdt.sums import require_room_for_marks
 from quorate.node.leases.lease_table import CLAIM_LAPSED, FIRST_REGION_ROUND_TRIPS, may_drain, takes_data
 from quorate.node.leases.move_leases import MoveTurns
-from quorate.node.messages import NO_PREVIOUS, ForwardPut
 from quorate.node.pages.layout import CELL_BYTES, is_paged, paged_in
 from quorate.node.pages.mark_trees import require_room_for_trees, trees_in
 from quorate.node.pages.puts import kept_as_marks, trees_of
 from quorate.node.pages.selections import foreign_sums
-from quorate.node.store import Failure, PutReply, PutRequest, PutResult
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

@@ -21,7 +21,9 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from quorate.base.errors import PeerError
+from quorate.base.failure import Failure
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
+from quorate.dynamo.quorum.requests import PutReply, PutRequest, PutResult, Taker
 from quorate.net.waits import run
 from quorate.node.crdt.changes import EXCHANGE, Change, Outcome
 from quorate.node.crdt.elements import score_in
@@ -29,9 +31,9 @@ from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.leases.in_doubt import Doubt, HasLeft, Notice
 from quorate.node.leases.lease_table import takes_data
 from quorate.node.leases.leases import take_sides
+from quorate.node.leases.messages import TakeNotice, TakeNoticeReply
 from quorate.node.leases.takes import Take
-from quorate.node.messages import TakeNotice, TakeNoticeReply
-from quorate.node.store import KEEPS_CHANGING, Failure, PutReply, PutRequest, PutResult, Taker
+from quorate.node.store import KEEPS_CHANGING
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

@@ -16,12 +16,13 @@ from msgspec.structs import replace
 
 from quorate.base import limits
 from quorate.base.errors import Overloaded
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, encode_record
 from quorate.dynamo.versions.write_rules import Rules
 from quorate.net.waits import pause
 from quorate.node.crdt.elements import EXPIRY
 from quorate.node.crdt.writes import CellWrite
-from quorate.node.store import Failure, PutRequest, PutResult
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

@@ -27,12 +27,12 @@ from msgspec.structs import replace
 from quorate.base.limits import CHANGES_MAX, TAKE_IN_DOUBT_MS_MAX
 from quorate.base.numbers import amount_of, number_of, text_of, total
 from quorate.base.ranges import Amount, Body, Count, Hash
+from quorate.dynamo.quorum.requests import Taker
 from quorate.dynamo.versions.record_types import CellName, Context, Mark, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.node.crdt import seen
 from quorate.node.crdt.changes import EXCHANGE, REMOVE_SEEN, Change, Outcome
 from quorate.node.crdt.elements import COUNTER
-from quorate.node.store import Taker
 
 RECEIPTS_KEPT_MS: Final = TAKE_IN_DOUBT_MS_MAX + 60_000
 """For so long after a turn in doubt, later holders leave receipts. Replicas keep each for as long."""

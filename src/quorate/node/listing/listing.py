@@ -35,6 +35,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from quorate.base.errors import CallerError, StorageError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import (
     ALL_BUCKETS,
     bucket_name,
@@ -56,20 +57,21 @@ from quorate.base.ranges import STORAGE_KEY_BYTES_MAX
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
 from quorate.dynamo.quorum.get_operation import NO_ROOM, result_of, without_unread
 from quorate.dynamo.quorum.replica import Replica
+from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
 from quorate.dynamo.versions.record import decode_record
-from quorate.node.messages import (
+from quorate.net.messages import Status
+from quorate.node.listing.messages import (
     SCAN_PARTITIONS_MAX,
     UNKNOWN_DIGEST,
-    Message,
     Scan,
     ScannedKey,
     ScannedPartition,
     ScanPosition,
     ScanReply,
-    Status,
 )
-from quorate.node.store import OTHER_SEGMENT, Failure, GetRequest, GetResult, KeysPage, KeysRequest
+from quorate.node.messages import Message
+from quorate.node.store import OTHER_SEGMENT, KeysPage, KeysRequest
 from quorate.node.users.users import covers
 from quorate.storage.record_cache import Stored
 

@@ -10,11 +10,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.replica import Replica
 from quorate.node.listing.listing import KeysReply, Listing
-from quorate.node.store import Failure, KeysPage, KeysRequest
+from quorate.node.store import KeysPage, KeysRequest
 
 REPLACED: Final = "the bucket was deleted or replaced during this listing. Start again without a cursor"
 RESTARTS_MAX: Final = 3

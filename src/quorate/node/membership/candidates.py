@@ -29,11 +29,11 @@ from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.address import split_address
 from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.membership.plans.obstacles import removal_of
 from quorate.node.membership.reachable_members import Present, find_reachable
 from quorate.node.membership.secrets import id_of_key
 from quorate.node.membership.workers import called
-from quorate.node.messages import Candidacy, CandidacyReply
 
 log = logging.getLogger(__name__)
 

@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.peers import Peers
@@ -23,8 +24,8 @@ from quorate.net.waits import answers, run
 from quorate.node.buckets.bucket_changes import known_everywhere
 from quorate.node.membership.current_ring import RingKeeper
 from quorate.node.membership.paxos.decisions import RingDecisions
-from quorate.node.messages import StatusRequest
-from quorate.node.store import Admin, Failure
+from quorate.node.reports.messages import StatusRequest
+from quorate.node.store import Admin
 
 ASK_TIMEOUT_MS: Final = 1_000
 

@@ -13,9 +13,10 @@ from quorate.base.errors import PeerError
 from quorate.base.limits import MEMBERS_MAX
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.gather import Answers, ask
+from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.view import ClusterView
-from quorate.node.messages import Probe, ReachableAsk, ReachableReply
+from quorate.node.membership.messages import ReachableAsk, ReachableReply
 
 PROBE_TIMEOUT_MS: Final = 700
 """A member that takes longer to answer is not running well enough to hand anything over."""

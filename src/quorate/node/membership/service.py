@@ -28,6 +28,7 @@ from quorate.node.membership.candidates import Candidates
 from quorate.node.membership.current_ring import RingKeeper
 from quorate.node.membership.departure import Departure
 from quorate.node.membership.level_changes import LevelChanges
+from quorate.node.membership.messages import ReachableAsk, ReachableReply, StandingAsk, StandingReply
 from quorate.node.membership.paxos import protocol as consensus
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.paxos.forks import RingForks
@@ -37,8 +38,8 @@ from quorate.node.membership.plans.driver import UNASKED, PlanDriver
 from quorate.node.membership.plans.reconfiguration import Reconfiguration
 from quorate.node.membership.reachable_members import on_reachable_ask
 from quorate.node.membership.secret_rotation import SecretRotation
-from quorate.node.messages import ReachableAsk, ReachableReply, StandingAsk, StandingReply, TracesAsk, TracesReply
 from quorate.node.transactions.emptied_check import EmptiedCheck
+from quorate.node.transactions.messages import TracesAsk, TracesReply
 from quorate.node.transactions.trace_survey import TraceSurvey
 from quorate.node.users.changes import UserChanges
 

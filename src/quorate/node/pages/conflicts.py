@@ -15,13 +15,13 @@ from typing import Final
 import msgspec
 
 from quorate.base.steps import Divided
+from quorate.dynamo.quorum.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
 from quorate.dynamo.quorum.second_round import Told
 from quorate.dynamo.versions.record import encode_record
 from quorate.dynamo.versions.record_types import CONTEXT_MARKS_MAX, Context, Record
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.node.crdt.merge import before_each
 from quorate.node.crdt.sums import marks_for
-from quorate.node.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
 from quorate.node.pages import mark_trees, tree
 from quorate.node.pages.layout import can_be_paged, cells_in, paged_in, with_order
 from quorate.node.pages.page_set import PageSet, Rows

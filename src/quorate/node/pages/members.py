@@ -12,6 +12,7 @@ from typing import Final
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import CELLS_BYTES_MAX, CELLS_MAX, COLLECTION_READ_BYTES_MAX
+from quorate.dynamo.quorum.requests import Collection
 from quorate.dynamo.versions.record_types import Cell, Cells, Paged
 from quorate.node.crdt.elements import LIST, STREAM, cells_of
 from quorate.node.crdt.marked_sums import without_expired
@@ -20,7 +21,6 @@ from quorate.node.pages import layout, tree
 from quorate.node.pages.layout import cells_in, paged_in
 from quorate.node.pages.page_set import PageSet, Row
 from quorate.node.pages.selections import Selection, selected
-from quorate.node.store import Collection
 
 _name: Final = attrgetter("name")
 _CHUNK_MEMBERS_MIN: Final = 32

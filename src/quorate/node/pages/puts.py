@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.dotted_version_vectors import context_of, has_ended, has_operation, with_all_attempts
 from quorate.dynamo.versions.record_types import Actor, Cell, Cells, Context, Mark, Record, VersionVector
@@ -20,7 +21,6 @@ from quorate.node.pages.layout import can_be_paged, cells_in, is_paged, paged_in
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
 from quorate.node.retries.operations import stands_alone
-from quorate.node.store import PutRequest
 
 
 def trees_of(record: Record) -> list[Cell]:

@@ -21,7 +21,8 @@ from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.view import ClusterView
-from quorate.node.messages import Introduction, IntroductionReply, Message, StoreState
+from quorate.node.messages import Message
+from quorate.node.peers.messages import Introduction, IntroductionReply, StoreState
 
 FIRST_TIMEOUT_MS: Final = 500
 TIMEOUT_MAX_MS: Final = 8_000

@@ -37,6 +37,7 @@ from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.gather import ask
+from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.bootstrap import Filling
 from quorate.dynamo.ring.view import ClusterView
@@ -44,7 +45,6 @@ from quorate.dynamo.versions.actor import EPOCH_MASK
 from quorate.dynamo.versions.storage import Storage
 from quorate.node.membership.current_ring import RingKeeper
 from quorate.node.membership.paxos.protocol import majority
-from quorate.node.messages import Probe
 from quorate.node.peers.incarnations import (
     COEXISTENCE_MS,
     CONTACTS_MAX,

@@ -17,11 +17,13 @@ from typing import Any, Final
 
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip import gossip
+from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.net.dispatch import Dispatch
 from quorate.node.membership.current_ring import RingKeeper
 from quorate.node.membership.paxos import protocol as consensus
 from quorate.node.membership.paxos.ledger import Memory
-from quorate.node.messages import Introduction, IntroductionReply, Message, Probe, ProbeReply
+from quorate.node.messages import Message
+from quorate.node.peers.messages import Introduction, IntroductionReply
 
 _RING_NEWS: Final = (
     consensus.Announcement,

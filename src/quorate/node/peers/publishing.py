@@ -16,7 +16,7 @@ from quorate.base.limits import PUBLISHED_WAITING_BYTES_MAX
 from quorate.base.node_ports import Ports
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.dispatch import Dispatch
-from quorate.node.messages import Published
+from quorate.node.peers.messages import Published
 
 Deliver = Callable[[bytes, bytes, bool], None]
 """deliver(channel, message, sharded)"""

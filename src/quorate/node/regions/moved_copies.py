@@ -17,17 +17,18 @@ from functools import partial
 from typing import Final
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.base.limits import BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS
 from quorate.dynamo.gossip.gather import Answers
 from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.ring import shown_region
 from quorate.dynamo.ring.view import Placement
+from quorate.net.messages import Status
 from quorate.net.waits import Wait, answers_until, pause, run, together
 from quorate.node.leases.leases import are_majorities
-from quorate.node.messages import Read, ReadReply, Status
-from quorate.node.store import Failure
 
 _KNOWING: Final = (Status.OK, Status.ABSENT)
 

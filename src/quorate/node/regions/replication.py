@@ -25,13 +25,16 @@ from quorate.base.node_ports import Ports
 from quorate.base.read_only import Fence
 from quorate.dynamo.gossip.gather import Answers
 from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.quorum.messages import FLAG_MAJORITY, Contested, Write, WriteReply
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
 from quorate.dynamo.versions.storage import Storage
+from quorate.net.messages import Status
 from quorate.net.waits import answers_until
 from quorate.node.membership.current_ring import RingKeeper
-from quorate.node.messages import FLAG_MAJORITY, Contested, FarWrite, PagesPush, Status, Write, WriteReply
 from quorate.node.pages.layout import may_be_paged
+from quorate.node.pages.messages import PagesPush
+from quorate.node.regions.messages import FarWrite
 
 FAR_TIMEOUT_MS: Final = 10_000
 """For the answer of another region."""

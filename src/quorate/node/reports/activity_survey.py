@@ -9,8 +9,8 @@ import msgspec
 
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.net.messages import Status
 from quorate.net.waits import Wait, answers, run, together
-from quorate.node.messages import ActivityAsk, ActivityReply, Status
 from quorate.node.reports.activity import (
     TOP_MAX,
     HistoryDocument,
@@ -23,6 +23,7 @@ from quorate.node.reports.activity import (
 )
 from quorate.node.reports.command_log import CommandLog
 from quorate.node.reports.large_keys import LargeKeys
+from quorate.node.reports.messages import ActivityAsk, ActivityReply
 
 T = TypeVar("T")
 

@@ -20,6 +20,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, prefix_end
 from quorate.base.limits import MIB, SCAN_CHUNK_BYTES
 from quorate.base.ports import Space
@@ -28,13 +29,13 @@ from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.dotted_version_vectors import live_siblings
 from quorate.dynamo.versions.record import decode_record
+from quorate.net.messages import Status
 from quorate.net.waits import Wait, answers, pause, run, together
 from quorate.node.buckets.bucket_ranges import bucket_prefix, first_bucket
 from quorate.node.expiry.key_epochs import generation_of
-from quorate.node.messages import CensusAsk, CensusReply, Status
 from quorate.node.pages.layout import member_bytes
 from quorate.node.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, BucketSize, SizesPage, SizesRequest
-from quorate.node.store import Failure
+from quorate.node.reports.messages import CensusAsk, CensusReply
 from quorate.storage.envelope import unpack
 
 DECODED_MAX: Final = 4_000

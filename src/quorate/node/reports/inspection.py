@@ -16,19 +16,22 @@ from quorate.dynamo.gossip.gather import Answers, GatherOperation, ask
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.repair.bootstrap import Filling
 from quorate.dynamo.ring.regions import tokens_by_member
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Record, decode_record
 from quorate.dynamo.versions.storage import Storage
+from quorate.net.messages import Status
 from quorate.node.crdt.elements import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, cells_of_type
 from quorate.node.expiry.key_epochs import generation_of
 from quorate.node.membership.current_ring import RingKeeper
 from quorate.node.membership.plans.obstacles import removal_of
 from quorate.node.membership.plans.risks import Risk, risks
-from quorate.node.messages import Message, Read, ReadReply, Status, StatusReply, StatusRequest
+from quorate.node.messages import Message
 from quorate.node.pages.layout import are_paged, paged_in
+from quorate.node.reports.messages import StatusReply, StatusRequest
 from quorate.node.reports.region_lag import RegionLag, regions_document
 from quorate.node.store import Admin
 from quorate.storage.envelope import digest_of

@@ -25,12 +25,13 @@ from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
 from quorate.dynamo.versions.record import decode_record
+from quorate.net.messages import Status
 from quorate.net.waits import Wait, answers, pause, run, together
 from quorate.node.buckets.bucket_ranges import first_bucket
 from quorate.node.expiry.key_epochs import lives
-from quorate.node.messages import CountAsk, CountReply, Status
 from quorate.node.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX
 from quorate.node.reports.key_counts import CountRequest
+from quorate.node.reports.messages import CountAsk, CountReply
 from quorate.storage.envelope import unpack
 
 CHUNK_RECORDS: Final = 256

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.node.crdt.elements import HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM
 from quorate.node.pages.layout import paged_in
-from quorate.node.store import GetResult
 
 TYPES: Final = {
     HASH: "hash",

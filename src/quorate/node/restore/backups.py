@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from quorate.node.store import Admin, Failure
+from quorate.base.failure import Failure
+from quorate.node.store import Admin
 
 ID_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 """Of a backup's id: the time when it was begun, in UTC."""

@@ -23,11 +23,12 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.repair.blocks import Block, BlockMerge
 from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.messages import BlockReply, WriteBlock
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
+from quorate.net.messages import Status
 from quorate.net.waits import Wait, answer, run, together
 from quorate.node.membership.current_ring import RingKeeper
-from quorate.node.messages import BlockReply, Status, WriteBlock
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(

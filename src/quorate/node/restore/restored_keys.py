@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Literal
 
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.record import Cells, Record
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.pages.layout import are_paged, paged_in
-from quorate.node.store import GetResult, got
+from quorate.node.store import got
 
 Outcome = Literal["restored", "tombstones", "deleted_since", "written_since"]
 """`tombstones`: the key was deleted in the backup, or has expired."""

@@ -25,6 +25,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, canonical_name, prefix_end, slot_of_name, storage_key
 from quorate.base.limits import (
     BLOCK_RECORDS_MAX,
@@ -39,6 +40,8 @@ from quorate.base.read_only import Fence
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.quorum.messages import Read, Write
+from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import is_read_only
 from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
 from quorate.dynamo.versions.actor import BIRTH_RANDOM_BITS, first_epoch
@@ -46,6 +49,7 @@ from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wi
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.dynamo.versions.record_types import NO_BALLOT
 from quorate.dynamo.versions.storage import Storage
+from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, answers, pause, run, together
 from quorate.node.buckets.bucket_epochs import NOT_STAGED
 from quorate.node.buckets.bucket_ranges import first_bucket
@@ -53,13 +57,12 @@ from quorate.node.buckets.conversion_rules import revives_cells, settled
 from quorate.node.buckets.revived_elements import without_revived
 from quorate.node.consensus.registers import decode_register, encode_register, trace_in
 from quorate.node.expiry.key_epochs import lives
-from quorate.node.messages import Read, Status, Write
 from quorate.node.pages.layout import is_paged, paged_bytes
 from quorate.node.pages.page_set import is_page
 from quorate.node.restore.block_writes import BlockWrites
 from quorate.node.restore.merged_backups import Source, holds_expired_of, may_merge, outlives
 from quorate.node.restore.restored_keys import outcome_of
-from quorate.node.store import Admin, Failure, GetRequest, GetResult, RestoredRecord
+from quorate.node.store import Admin, RestoredRecord
 from quorate.node.tombstones.stamps import time_of
 
 WRITE_TIMEOUT_MS: Final = 5_000

@@ -12,10 +12,11 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
 from quorate.base.limits import MIB
 from quorate.base.ports import Clock
-from quorate.node.store import Failure, PutRequest
+from quorate.dynamo.quorum.requests import PutRequest
 
 HOLDS_MAX: Final = 64
 WAITING_MAX: Final = 1_024

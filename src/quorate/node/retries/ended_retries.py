@@ -10,6 +10,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import PutReply, PutRequest
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.dotted_version_vectors import context_of, name_of_put
 from quorate.dynamo.versions.new_versions import FirstRound
@@ -21,7 +23,6 @@ from quorate.node.retries.late_attempts import Question
 from quorate.node.retries.operations import FORGOTTEN, shows
 from quorate.node.retries.repeats import is_repeat
 from quorate.node.retries.retention import may_have_dropped
-from quorate.node.store import Failure, PutReply, PutRequest
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

@@ -23,10 +23,12 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Dot, Record, VersionVector, encode_record
 from quorate.dynamo.versions.storage import Storage
 from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS
+from quorate.net.messages import Status
 from quorate.net.waits import admission, answers, pause, run, survive
-from quorate.node.messages import BacklogAsk, EndingsAsk, EndingsReply, Status
+from quorate.node.regions.messages import BacklogAsk
 from quorate.node.retries.deduplication import attempts_in_doubt, covered
 from quorate.node.retries.deduplication_store import ENDINGS
+from quorate.node.retries.messages import EndingsAsk, EndingsReply
 from quorate.storage.commit_queue import no_waiter
 
 log = logging.getLogger(__name__)

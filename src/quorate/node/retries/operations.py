@@ -7,10 +7,10 @@ from typing import Final
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
+from quorate.dynamo.quorum.requests import AGE_MAX_MS, AGE_UNKNOWN, PutRequest
 from quorate.dynamo.versions.dotted_version_vectors import has_ended, has_operation
 from quorate.dynamo.versions.last_write_wins import is_beaten, unbeaten
 from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
-from quorate.node.store import AGE_MAX_MS, AGE_UNKNOWN, PutRequest
 
 FOREIGN_CONTEXT: Final = (
     "this context belongs to another key: pass the context that a get or put of this key gave, or none to replace what "

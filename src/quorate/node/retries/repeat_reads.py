@@ -7,16 +7,18 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from quorate.base.errors import PeerError, StorageError
+from quorate.base.failure import Failure
 from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.dynamo.quorum.get_operation import GetOperation
+from quorate.dynamo.quorum.messages import Read
+from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.version_vectors import descends
+from quorate.net.messages import Status
 from quorate.net.waits import Wait, run, together
 from quorate.node.crdt.removals import overlap
-from quorate.node.messages import Read, Status
 from quorate.node.pages.layout import may_be_paged
 from quorate.node.retries.repeats import is_repeat, is_within_call, needs_version
-from quorate.node.store import Failure, GetResult, PutRequest
 from quorate.storage.commit_queue import no_waiter
 
 if TYPE_CHECKING:

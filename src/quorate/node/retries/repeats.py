@@ -14,7 +14,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash, split_storage_key
+from quorate.dynamo.quorum.requests import FIRST_ATTEMPT, PutRequest, PutResult
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.dotted_version_vectors import has_ended, has_lost, without_unseen_rounds
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
@@ -25,15 +27,14 @@ from quorate.dynamo.versions.record_types import PARTIAL
 from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS
+from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt.elements import has_names
 from quorate.node.crdt.removals import overlap
 from quorate.node.crdt.rules import rules_of
 from quorate.node.expiry.unread import context_after_put
-from quorate.node.messages import NO_PREVIOUS
 from quorate.node.pages.puts import unread
 from quorate.node.retries.operations import AGE_ASSUMED, FORGOTTEN, age_of, done_before, shows
 from quorate.node.retries.retention import KEY_IS_FULL, has_long_list, is_full, is_long
-from quorate.node.store import FIRST_ATTEMPT, Failure, PutRequest, PutResult
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

@@ -49,9 +49,11 @@ from quorate.dynamo.ring.view import BucketView, ClusterView
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.dynamo.versions.storage import Storage
 from quorate.net.fair_share import FairShare
+from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, answers, pause, run, survive
 from quorate.node.consensus.registers import pending_in
-from quorate.node.messages import Collect, CollectAsk, CollectReply, Message, Status
+from quorate.node.messages import Message
+from quorate.node.tombstones.messages import Collect, CollectAsk, CollectReply
 from quorate.node.tombstones.rules import collectable, collected
 from quorate.node.tombstones.waiting_proofs import Batch, Entry, Proof, Terms, WaitingProofs, partitions_of
 from quorate.storage.commit_queue import no_waiter

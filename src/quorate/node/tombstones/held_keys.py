@@ -17,8 +17,9 @@ from quorate.base.read_only import Fence
 from quorate.dynamo.repair.bootstrap import Filling
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
+from quorate.net.messages import Status
 from quorate.node.membership.current_ring import RingKeeper
-from quorate.node.messages import HoldsAsk, HoldsReply, Status
+from quorate.node.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.node.tombstones.stamps import NONE, Stamps
 
 

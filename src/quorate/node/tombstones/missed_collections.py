@@ -49,30 +49,22 @@ from quorate.base.read_only import Fence
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
 from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, ReadReply, Write, WriteReply
 from quorate.dynamo.repair.bootstrap import Filling
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import decode_record
 from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot
 from quorate.dynamo.versions.storage import Storage
+from quorate.net.messages import Status
 from quorate.net.waits import admission, answers, pause, run, survive
 from quorate.node.consensus.registers import decode_register
+from quorate.node.crdt.messages import PartialWrite
 from quorate.node.membership.current_ring import HESITATION_MS
-from quorate.node.messages import (
-    HintedRead,
-    HintedWrite,
-    HoldsAsk,
-    HoldsReply,
-    Message,
-    PartialWrite,
-    Read,
-    ReadReply,
-    Status,
-    StoreState,
-    Write,
-    WriteReply,
-)
+from quorate.node.messages import Message
 from quorate.node.peers.introductions import Introductions
+from quorate.node.peers.messages import StoreState
+from quorate.node.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.node.tombstones.rules import may_be_collected
 from quorate.node.tombstones.stamps import FOUNDER, NONE, Stamps
 from quorate.storage.commit_queue import no_waiter

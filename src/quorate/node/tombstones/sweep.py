@@ -49,6 +49,7 @@ from quorate.base.ports import Space
 from quorate.base.read_only import Fence
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.repair.bootstrap import Filling
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
@@ -56,10 +57,12 @@ from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wi
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.dynamo.versions.record_types import NO_BALLOT
 from quorate.dynamo.versions.storage import Storage
+from quorate.net.messages import Status
 from quorate.net.waits import admission, answers, pause, run, survive
 from quorate.node.consensus.registers import decode_register, pending_in
-from quorate.node.messages import HoldsAsk, Message, Read, Status, Write
+from quorate.node.messages import Message
 from quorate.node.tombstones.collector import TombstoneCollector
+from quorate.node.tombstones.messages import HoldsAsk
 from quorate.node.tombstones.rules import collectable, collected
 from quorate.node.tombstones.waiting_proofs import Batch, Entry
 from quorate.storage.commit_queue import no_waiter

@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from quorate.base.errors import StorageError
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.node.crdt.removals import is_removal, overlap
-from quorate.node.store import PutRequest, got
+from quorate.node.store import got
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

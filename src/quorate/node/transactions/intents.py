@@ -16,7 +16,9 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
 from quorate.base.limits import COMMIT_MARKS_MAX, PAGE_FANOUT
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.actor import ACTOR_MAX, EPOCH_MASK
 from quorate.dynamo.versions.dotted_version_vectors import context_of
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
@@ -38,7 +40,6 @@ from quorate.node.consensus.registers import encode_register, pending_in, trace_
 from quorate.node.crdt.changes import ALWAYS, CLEAR, Outcomes, is_long
 from quorate.node.expiry.key_epochs import has_expired, lives
 from quorate.node.pages.page_set import PageSet
-from quorate.node.store import Failure, GetRequest, GetResult, PutRequest, PutResult
 from quorate.node.transactions.protocol import (
     ABORTED,
     APPLY,

@@ -14,10 +14,11 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX, INTENT_PATIENCE_MS, INTENT_WAIT_MS_MAX
+from quorate.dynamo.quorum.requests import GetRequest, PutRequest
 from quorate.dynamo.versions.record_types import Step
 from quorate.node.crdt.key_queues import WaitingRequest
-from quorate.node.store import Failure, GetRequest, PutRequest
 from quorate.node.transactions.intents import DONE, REFUSED
 from quorate.node.transactions.protocol import (
     APPLY,

@@ -19,8 +19,9 @@ from quorate.dynamo.versions.record_types import Context, KeyName, Step
 from quorate.node.crdt.changes import Outcomes, adopts
 
 if TYPE_CHECKING:
+    from quorate.base.failure import Failure
+    from quorate.dynamo.quorum.requests import GetResult, PutReply, PutRequest
     from quorate.node.pages.adoption import Builder
-    from quorate.node.store import Failure, GetResult, PutReply, PutRequest
 
 # The actions of a `dynamo.versions.record_types.Step`.
 PREPARE: Final = 1

@@ -15,10 +15,10 @@ from typing import Any, Final
 from quorate.base import limits
 from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.record_types import CommitMark, Intent, KeyName, Pending, Step
 from quorate.net.waits import Wait, pause, run, together
 from quorate.node.crdt.key_queues import WaitingRequest
-from quorate.node.store import PutRequest
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.intents import Blocked
 from quorate.node.transactions.protocol import (

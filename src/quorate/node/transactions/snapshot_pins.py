@@ -12,10 +12,12 @@ from quorate.base.keyspace import storage_key
 from quorate.base.ports import Pin
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
 from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.net.messages import Status
 from quorate.net.waits import Wait
-from quorate.node.messages import Message, SnapshotRead, SnapshotReply, SnapshotRows, SnapshotStep, Status
+from quorate.node.messages import Message
 from quorate.node.pages.replica.logged_pin import LoggedPin
 from quorate.node.transactions.backup_pause import BackupPause
+from quorate.node.transactions.messages import SnapshotRead, SnapshotReply, SnapshotRows, SnapshotStep
 from quorate.node.transactions.snapshots import (
     CLOSE,
     DRAIN,

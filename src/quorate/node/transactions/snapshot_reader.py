@@ -13,19 +13,22 @@ from functools import partial
 from typing import Final
 
 from quorate.base.errors import DamagedRecord
+from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, key_hash, prefix_end, split_storage_key, storage_key
 from quorate.base.limits import MIB
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record_types import Intent, Record
+from quorate.net.messages import Status
 from quorate.node.consensus.registers import Merge, is_majority, latest, pending_in, pending_of, register_of_peer
-from quorate.node.messages import SCAN_PARTITIONS_MAX, SnapshotRead, SnapshotReply, SnapshotRows, Status
+from quorate.node.listing.messages import SCAN_PARTITIONS_MAX
 from quorate.node.pages.merge import synced
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet, id_of, page_key, rows_in
-from quorate.node.store import Failure, got
+from quorate.node.store import got
 from quorate.node.transactions.intents import if_committed, is_marked
+from quorate.node.transactions.messages import SnapshotRead, SnapshotReply, SnapshotRows
 from quorate.node.transactions.snapshot_pins import SnapshotPins
 from quorate.node.transactions.snapshots import SNAPSHOT_ROWS_MAX, Entry, Place
 from quorate.storage.envelope import unpack

@@ -13,15 +13,16 @@ from functools import partial
 from math import ceil
 from typing import Final
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_generation_of, storage_key
 from quorate.base.limits import BACKUP_DRAIN_MS_MAX
 from quorate.dynamo.gossip.gather import Answers
 from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.net.messages import Status
 from quorate.net.waits import Wait
 from quorate.node.consensus.registers import is_majority
-from quorate.node.messages import SnapshotStep, Status
-from quorate.node.store import Failure
 from quorate.node.transactions.backup_pause import BackupPause
+from quorate.node.transactions.messages import SnapshotStep
 from quorate.node.transactions.snapshot_pins import SnapshotPins
 from quorate.node.transactions.snapshot_reader import SnapshotReader
 from quorate.node.transactions.snapshots import (

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple, Protocol
 
+from quorate.base.failure import Failure
 from quorate.base.limits import MIB
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
-from quorate.node.store import Failure, GetResult
 
 SNAPSHOTS_MAX: Final = 32
 """Of one member. Each keeps the memory tables and files of its moment."""
@@ -26,7 +27,7 @@ SNAPSHOT_ROWS_MAX: Final = 512
 SNAPSHOT_BYTES_MAX: Final = MIB
 """A member's reply ends with the row that reaches either limit."""
 
-# The stages of a `node.messages.SnapshotStep`.
+# The stages of a `node.transactions.messages.SnapshotStep`.
 DRAIN: Final = 1
 """Begin no commit, and wait for those in flight."""
 FREEZE: Final = 2

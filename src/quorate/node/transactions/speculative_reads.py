@@ -10,9 +10,10 @@ from quorate.base.errors import Overloaded, StorageError
 from quorate.base.keyspace import key_hash, storage_key
 from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
 from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.record_types import NO_BALLOT, KeyName
 from quorate.node.expiry.key_epochs import has_expired
-from quorate.node.store import GetResult, got
+from quorate.node.store import got
 
 
 def guess(coordinator: Coordinator, name: KeyName) -> GetResult | None:

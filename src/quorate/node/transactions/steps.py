@@ -6,11 +6,12 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+from quorate.base.failure import Failure
 from quorate.base.limits import FAN_OUT_REQUESTS_MAX
 from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.versions.record_types import Context, Intent, KeyName, Step
 from quorate.net.waits import Wait, pause, together
-from quorate.node.store import Failure, PutRequest, PutResult
 from quorate.node.transactions.protocol import ABORTED, COMMITTED, OPEN
 
 Answer = PutResult | Failure

@@ -16,8 +16,8 @@ from quorate.dynamo.repair.bootstrap import Filling
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
-from quorate.node.messages import TracesAsk, TracesReply
 from quorate.node.store import Remedy
+from quorate.node.transactions.messages import TracesAsk, TracesReply
 from quorate.node.transactions.partial_transactions import LostDisks, Survey
 
 TIMEOUT_MS: Final = 1_200

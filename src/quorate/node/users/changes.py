@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.metadata import ClusterMetadata
@@ -20,7 +21,7 @@ from quorate.node.buckets.bucket_changes import known_everywhere
 from quorate.node.membership.current_ring import RingKeeper
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority
-from quorate.node.store import Admin, Failure
+from quorate.node.store import Admin
 from quorate.node.users.users import PasswordHash, User, UserChange, changed_users, users_document, without_user
 
 Reply = Callable[[Admin | Failure], None]

@@ -17,10 +17,11 @@ import msgspec
 from quorate import __version__
 from quorate.adapters.runtime.system import LoopScheduler
 from quorate.base.errors import QuorateError
+from quorate.base.failure import Failure
 from quorate.dynamo.ring.regions import region_of
 from quorate.node.node import Node
 from quorate.node.reports.activity import LastBackup
-from quorate.node.store import Admin, Failure
+from quorate.node.store import Admin
 from quorate.server.backups.parts import Part, StoredFile, is_id
 from quorate.server.backups.writer import BackupFailed, PartWriter, Progress, prune
 from quorate.server.directory.data_directory import Identity

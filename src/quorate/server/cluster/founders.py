@@ -29,7 +29,7 @@ from math import inf
 from typing import NamedTuple
 
 from quorate.node.membership.candidates import malformed
-from quorate.node.messages import Candidacy
+from quorate.node.membership.messages import Candidacy
 
 
 class _Present(NamedTuple):

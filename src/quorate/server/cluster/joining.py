@@ -39,10 +39,10 @@ from quorate.dynamo.ring.metadata import of_value
 from quorate.dynamo.ring.ring import Member
 from quorate.net.handshake import HandshakeRefused, RefusalCode
 from quorate.node.membership.candidates import as_member
+from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.membership.paxos.protocol import RingValue, value_fault
 from quorate.node.membership.plans.lost import common_names
 from quorate.node.membership.secrets import KEY_BYTES, id_of_key
-from quorate.node.messages import Candidacy, CandidacyReply
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, joined_cluster
 from quorate.server.cluster.founders import Founders
 from quorate.server.cluster.identity import Became, addresses_of_new, given_cluster

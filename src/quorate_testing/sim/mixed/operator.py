@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
 from quorate.dynamo.ring.transition import StagedRing, Transition
@@ -15,7 +16,7 @@ from quorate.node.consensus.registers import decode_register
 from quorate.node.node import Node
 from quorate.node.pages.page_set import PageSet
 from quorate.node.restore.merged_backups import Source
-from quorate.node.store import Admin, Failure, MembershipChange, Remedy
+from quorate.node.store import Admin, MembershipChange, Remedy
 from quorate.storage.envelope import unpack
 from quorate_testing.sim.candidates import Candidates
 from quorate_testing.sim.cluster import Cluster

@@ -10,8 +10,8 @@ from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.quorum.put_tally import FAIL, WAIT, JointPutTally
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.versions.records import RecordStore
+from quorate.net.messages import Status
 from quorate.net.requests import RequestTable
-from quorate.node.messages import Status
 from quorate.node.node import Node
 from quorate.storage.commit_queue import CommitQueue
 from quorate_testing.sim.faults import ONE_DOWN

@@ -7,6 +7,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.base.keyspace import bucket_name
+from quorate.dynamo.quorum.requests import GetRequest
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import make_actor, member_of
 from quorate.node.buckets import epoch_changes, late_writes
@@ -16,7 +17,6 @@ from quorate.node.buckets.late_write_rules import Span
 from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.buckets.lone_spans import LoneSpans
 from quorate.node.buckets.vacant_buckets import VacantBuckets
-from quorate.node.store import GetRequest
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions

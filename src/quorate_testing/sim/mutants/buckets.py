@@ -7,11 +7,11 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.dynamo.hints.handoff import Handoff
+from quorate.dynamo.quorum.messages import FLAG_LAST_WRITE_WINS
 from quorate.dynamo.ring.view import BucketView, ClusterView
 from quorate.node.buckets import bucket_changes
 from quorate.node.membership.paxos import decisions
 from quorate.node.membership.plans import advance, succession
-from quorate.node.messages import FLAG_LAST_WRITE_WINS
 from quorate_testing.sim.faults import MEMBERSHIP, PROPERTIES
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant

@@ -6,8 +6,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
 from quorate.dynamo.quorum import second_round
 from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.versions import dotted_version_vectors, new_versions, records
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.dotted_version_vectors import is_derived, winner
@@ -16,10 +18,10 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.new_versions import Coordinated, NewVersions
 from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
 from quorate.dynamo.versions.version_vectors import join
+from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt import events
-from quorate.node.messages import NO_PREVIOUS
 from quorate.node.retries import deduplication_store, operations
-from quorate.node.store import Failure, GetRequest, GetResult, LifetimeRequest, LifetimeResult, PutRequest, PutResult
+from quorate.node.store import LifetimeRequest, LifetimeResult
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions

@@ -7,6 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.data.session import Session
 from quorate.dynamo.quorum import coordinator, second_round
@@ -31,7 +32,6 @@ from quorate.node.regions.moved_copies import MovedCopy
 from quorate.node.restore import restoring
 from quorate.node.retries import repeats
 from quorate.node.retries.recent_operations import RecentOperations
-from quorate.node.store import Failure
 from quorate_testing.sim.faults import KINDS
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import Plant, mutant

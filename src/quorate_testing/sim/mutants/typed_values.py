@@ -6,12 +6,12 @@ from typing import Any
 
 from quorate.dynamo.quorum import replica
 from quorate.dynamo.quorum.forward import ForwardOperation
+from quorate.dynamo.quorum.messages import FLAG_CHANGES_CELLS
 from quorate.dynamo.versions import dotted_version_vectors, records
 from quorate.dynamo.versions.record import Cell, Cells, Record
 from quorate.node.crdt import missed_writes, writes
 from quorate.node.crdt.elements import amount_in
 from quorate.node.crdt.merge import place_of
-from quorate.node.messages import FLAG_CHANGES_CELLS
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions

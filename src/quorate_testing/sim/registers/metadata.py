@@ -31,7 +31,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from quorate.node.store import Admin, Failure
+from quorate.base.failure import Failure
+from quorate.node.store import Admin
 from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Outcome, Violation
 from quorate_testing.sim.registers.history import (
     CAS,

@@ -11,13 +11,13 @@ from quorate.api.dynamodb import service
 from quorate.api.dynamodb.call import Call
 from quorate.api.dynamodb.retries import Retries
 from quorate.base import steps
+from quorate.base.failure import Failure
 from quorate.data import feeds
 from quorate.data.database import Database
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.receipts import Attempt
 from quorate.node.node import Node
-from quorate.node.store import Failure
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.random_streams import SeededRng
 from quorate_testing.sim.tables.sdk import Document, FeedPage

@@ -8,13 +8,14 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.base import steps
+from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
 from quorate.data.session import Operation
 from quorate.data.tables.table import DESCRIPTION_KEY
 from quorate.node.indexes.declarations import IndexChange, feed_change
 from quorate.node.node import Node
-from quorate.node.store import Admin, Failure
+from quorate.node.store import Admin
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.faults.kinds import DAYS
 from quorate_testing.sim.faults.scene import Stakes

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from quorate.node.indexes.declarations import IndexChange
-from quorate.node.messages import Scan
+from quorate.node.listing.messages import Scan
 from tests.unit.table_cluster import Refused, TableCluster, index, item, values
 
 SORT_KEYS = {

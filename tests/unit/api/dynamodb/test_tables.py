@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from quorate.node.store import PutRequest
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.users.users import Account, User
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, definition, index, item, key_schema, values
 

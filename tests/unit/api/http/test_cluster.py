@@ -7,9 +7,10 @@ from typing import Any
 import msgspec
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.node.reports.documents import hints_document
-from quorate.node.store import Admin, Failure, MembershipChange, Remedy
+from quorate.node.store import Admin, MembershipChange, Remedy
 from tests.unit.http_session import Session, run
 
 

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from quorate.api.http import feeds as http_feeds
+from quorate.base.failure import Failure
 from quorate.data import feeds
 from quorate.data.session import Failed
-from quorate.node.store import Failure
 from tests.unit.http_session import Session, run
 
 PATH = "/v1/buckets/carts/changes"

@@ -15,8 +15,8 @@ from quorate.api.http.listener import FAILURES_LOGGED_MAX
 from quorate.api.http.parameters import unescape
 from quorate.api.http.siblings import _tag, boundary_of, multipart_body
 from quorate.base import limits
+from quorate.base.failure import Failure
 from quorate.dynamo.versions.record import Context, Sibling
-from quorate.node.store import Failure
 from tests.sampling import examples
 from tests.unit.http_session import KEY, VALUE_BYTES_MAX, Session, run
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.node.store import Failure, PutRequest
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.transactions.protocol import COMMIT
 from tests.unit.transaction_cluster import TransactionCluster
 

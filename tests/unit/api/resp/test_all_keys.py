@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
-from quorate.node.store import Failure, KeysRequest
+from quorate.node.store import KeysRequest
 from tests.unit.resp_session import Session, command
 from tests.unit.user_examples import PASSWORD, user
 

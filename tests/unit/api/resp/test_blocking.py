@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from quorate.base import limits
-from quorate.node.store import Failure, PutRequest
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import PutRequest
 from tests.unit.isolated_sessions import Client, Clients
 from tests.unit.user_examples import PASSWORD, SHOP, user
 

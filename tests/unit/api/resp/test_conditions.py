@@ -8,10 +8,11 @@ from typing import Any
 import pytest
 
 from quorate.api.resp.server import RespServer
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import COUNTER
-from quorate.node.store import Failure, PutRequest
 from tests.unit.resp_session import FakeTransport, Session, command, parse_replies
 from tests.unit.small_cluster import SmallCluster
 

@@ -7,7 +7,7 @@ import hiredis
 from quorate.api.timeouts import Timeouts
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
-from quorate.node.store import Failure
+from quorate.base.failure import Failure
 from tests.unit.fake_store import FakeClock
 from tests.unit.resp_session import Session, command
 

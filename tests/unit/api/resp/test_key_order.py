@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from quorate.base import limits
-from quorate.node.store import Failure, GetRequest, PutRequest
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import GetRequest, PutRequest
 from tests.unit.resp_session import Session, command
 
 KEYS = ("a", "default:a", "b", "b:c")

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from quorate.api.resp.commands import all_keys
+from quorate.base.failure import Failure
 from quorate.data import listing
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.reports import key_count
 from quorate.node.reports.key_counts import CountRequest
-from quorate.node.store import Failure
 from tests.unit.isolated_sessions import Client, Clients
 from tests.unit.user_examples import PASSWORD, user
 

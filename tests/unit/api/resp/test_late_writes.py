@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from quorate.node.store import PutRequest
+from quorate.dynamo.quorum.requests import PutRequest
 from tests.unit.resp_session import Session, command
 
 LIMIT_MS = 100

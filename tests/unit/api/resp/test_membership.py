@@ -10,11 +10,12 @@ import msgspec
 import pytest
 
 from quorate.api.resp.commands.member_changes import CHANGE_BYTES_MAX, NAME_BYTES_MAX
+from quorate.base.failure import Failure
 from quorate.dynamo.ring.buckets import BucketSettings, BucketTable
 from quorate.dynamo.ring.metadata import read_ring
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import Side, StagedRing, abort, begin, next_stage, staged
-from quorate.node.store import Failure, MembershipChange
+from quorate.node.store import MembershipChange
 from tests.unit.fake_store import members_of
 from tests.unit.resp_session import Session
 

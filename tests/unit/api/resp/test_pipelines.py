@@ -11,7 +11,7 @@ import pytest
 
 from quorate.api.resp.server import RespServer
 from quorate.base import limits
-from quorate.node.store import Failure
+from quorate.base.failure import Failure
 from tests.unit.resp_session import Session, command
 from tests.unit.small_cluster import SmallCluster
 

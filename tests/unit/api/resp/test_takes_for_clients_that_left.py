@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.node.messages import ForwardGet, ForwardPut, TakeNoticeReply
+from quorate.dynamo.quorum.messages import ForwardGet, ForwardPut
+from quorate.node.leases.messages import TakeNoticeReply
 from tests.unit.redis_cluster import TaggedCluster, flat, hold_back, on_key, send
 from tests.unit.resp_session import Session
 from tests.unit.takes import TAKES, faults_of, left_in_doubt

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorate.base import limits
-from quorate.node.messages import KeyChanged
+from quorate.node.consensus.messages import KeyChanged
 from tests.unit.isolated_sessions import Client, Clients
 
 SOON_MS = 40

@@ -12,8 +12,8 @@ from quorate.dynamo.gossip.failure_detector import (
     TICK_INTERVAL_MS,
     FailureDetector,
 )
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.net.requests import RequestTable
-from quorate.node.store import GetResult, PutResult
 from tests.unit.small_cluster import Ports, SmallCluster, World
 
 
@@ -194,7 +194,7 @@ def test_one_silent_request_is_one_observation_and_late_helpers_are_not_blamed_f
 
 
 def _get(key: bytes) -> object:
-    from quorate.node.store import GetRequest
+    from quorate.dynamo.quorum.requests import GetRequest
 
     return GetRequest(b"b", key)
 
@@ -202,7 +202,7 @@ def _get(key: bytes) -> object:
 def test_a_node_that_was_stopped_blames_nobody_when_it_goes_on() -> None:
     cluster = SmallCluster()
     replies: list[object] = []
-    from quorate.node.store import PutRequest
+    from quorate.dynamo.quorum.requests import PutRequest
 
     for index in range(10):
         cluster.nodes[1].put(PutRequest(b"b", b"k%d" % index, b"v", w=3), replies.append)

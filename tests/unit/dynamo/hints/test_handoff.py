@@ -5,14 +5,17 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.limits import HINTS_BYTES_IN_FLIGHT_MAX, HINTS_IN_FLIGHT_MAX
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.hints import store
 from quorate.dynamo.hints.handoff import HINT_TIMEOUT_MS
+from quorate.dynamo.quorum.messages import Write, WriteReply
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
-from quorate.node.messages import Message, Status, Write, WriteReply
-from quorate.node.store import Failure, PutResult
+from quorate.net.messages import Status
+from quorate.node.messages import Message
 from tests.unit.small_cluster import SmallCluster
 
 

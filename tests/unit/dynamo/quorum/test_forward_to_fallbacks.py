@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.node.store import Failure, GetResult, PutResult
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from tests.unit.small_cluster import SmallCluster
 
 KEY = b"k"

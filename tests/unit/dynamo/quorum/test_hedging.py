@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
+from quorate.dynamo.quorum.messages import HintedRead, Read
+from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.net.requests import TICK_MS
-from quorate.node.messages import HintedRead, Read
-from quorate.node.store import Failure, GetRequest, GetResult
 from tests.unit.small_cluster import SmallCluster
 
 RETRY_MS = NodeOptions().retry_ms

@@ -7,13 +7,15 @@ from typing import Any
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.limits import GRACE_DEFAULT_MS, REGISTER_OPERATIONS_MAX
 from quorate.client.wire.protocol import Command, Safety
+from quorate.dynamo.quorum.messages import HintedWrite, Write
+from quorate.dynamo.quorum.requests import FIRST_ATTEMPT, PutRequest, PutResult
 from quorate.node.crdt.changes import ADD, IF_ABSENT, IF_PRESENT, Change
 from quorate.node.crdt.elements import COUNTER
-from quorate.node.messages import FarWrite, HintedWrite, Write
+from quorate.node.regions.messages import FarWrite
 from quorate.node.retries.recent_operations import GENERATION_ENTRIES_MAX
-from quorate.node.store import FIRST_ATTEMPT, Failure, PutRequest, PutResult
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect
 from tests.unit.outcome_cluster import KEY, KINDS, WRITABLE, OutcomeCluster, kind_of
 from tests.unit.resp_session import command

@@ -9,8 +9,9 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.errors import PeerError
-from quorate.node.messages import HintedWrite, Write
-from quorate.node.store import Failure, PutResult
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.messages import HintedWrite, Write
+from quorate.dynamo.quorum.requests import PutResult
 from tests.unit.small_cluster import SmallCluster
 
 KEY = b"k"

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.store import PutRequest, PutResult
 from tests.unit.small_cluster import SmallCluster
 
 COORDINATOR = 1

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.node.messages import HintedWrite, PartialWrite, Read, Write
+from quorate.dynamo.quorum.messages import HintedWrite, Read, Write
+from quorate.node.crdt.messages import PartialWrite
 from tests.planted_bugs import caught
 from tests.unit.redis_cluster import RedisCluster
 

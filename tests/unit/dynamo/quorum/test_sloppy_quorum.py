@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.base.read_only import Cause
+from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Write, WriteReply
 from quorate.dynamo.quorum.put_operation import PutOperation
+from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import check, decode_record
-from quorate.node.messages import HintedRead, HintedWrite, Status, Write, WriteReply
-from quorate.node.store import Failure, GetResult, PutRequest, PutResult
+from quorate.net.messages import Status
 from tests.planted_bugs import caught
 from tests.unit.small_cluster import SmallCluster
 

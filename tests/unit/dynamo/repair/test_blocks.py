@@ -9,25 +9,19 @@ import msgspec
 import pytest
 
 from quorate.base.errors import DamagedBlock, PeerError, StorageError
+from quorate.base.failure import Failure
 from quorate.base.limits import BLOCK_RECORDS_MAX, BLOCKS_WAITING_MAX, EXCHANGE_KEYS_MAX, EXCHANGE_RECORDS_MAX
 from quorate.base.ports import Space
 from quorate.base.ranges import STORAGE_KEY_BYTES_MAX
+from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.repair.exchange import FILL_SETTLE_PARTITIONS_MIN, SETTLE_MS
+from quorate.dynamo.repair.messages import BlockReply, FillKeys, LeafKeysReply, TreeRoots, WriteBlock
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import decode_record, encode_record
 from quorate.net.codec import encode_messages, weigh
-from quorate.node.messages import (
-    BlockReply,
-    FillKeys,
-    LeafKeysReply,
-    Message,
-    Read,
-    Status,
-    TreeRoots,
-    Write,
-    WriteBlock,
-)
-from quorate.node.store import Admin, Failure, MembershipChange
+from quorate.net.messages import Status
+from quorate.node.messages import Message
+from quorate.node.store import Admin, MembershipChange
 from tests.unit.bucket_commands import restore
 from tests.unit.exchange_cluster import damage, held, plant, record_of, sent, stored_key
 from tests.unit.filling_cluster import come_back_empty, until_filled

@@ -7,11 +7,15 @@ from functools import partial
 import pytest
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.messages import Read, ReadReply
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import decode_record
-from quorate.node.messages import Read, ReadReply, Scan, ScanPosition, ScanReply, Status
-from quorate.node.store import Failure, GetRequest, GetResult, KeysPage, KeysRequest, PutResult
+from quorate.net.messages import Status
+from quorate.node.listing.messages import Scan, ScanPosition, ScanReply
+from quorate.node.store import KeysPage, KeysRequest
 from tests.unit.exchange_cluster import held, put_raw, stored_key
 from tests.unit.filling_cluster import (
     KEYS,

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.view import BucketView
-from quorate.node.store import GetResult, KeysPage, KeysRequest, PutResult
+from quorate.node.store import KeysPage, KeysRequest
 from tests.unit.exchange_cluster import exchange, plant, record_of
 from tests.unit.filling_cluster import (
     KEYS,

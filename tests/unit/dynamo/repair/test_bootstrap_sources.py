@@ -7,9 +7,10 @@ from collections.abc import Callable
 import pytest
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.repair.bootstrap import PATIENCE_MS
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.store import Failure, PutResult
 from tests.unit.filling_cluster import KEYS, come_back_empty, filled, noted, stocked, trees_equal, until_filled
 from tests.unit.small_cluster import SmallCluster
 

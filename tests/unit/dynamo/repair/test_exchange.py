@@ -12,10 +12,12 @@ from quorate.base.limits import (
     EXCHANGE_WRITES_IN_FLIGHT_MAX,
 )
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.repair.exchange import SETTLE_MS
+from quorate.dynamo.repair.messages import LeafKeys, LeafKeysReply, TreeSums
 from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.record import Record, Sibling, decode_record
-from quorate.node.messages import LeafKeys, LeafKeysReply, Message, TreeSums, Write, WriteReply
+from quorate.node.messages import Message
 from tests.unit.exchange_cluster import (
     MOVED,
     ROOTS,

@@ -18,19 +18,11 @@ from quorate.base.limits import (
     SCAN_CHUNK_RECORDS,
 )
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.messages import Write, WriteReply
+from quorate.dynamo.repair.messages import LeafKeys, LeafKeysReply, TreeRoots, TreeRootsReply, TreeSums, TreeSumsReply
 from quorate.dynamo.versions.record import encode_record
-from quorate.node.messages import (
-    LeafKeys,
-    LeafKeysReply,
-    Message,
-    Status,
-    TreeRoots,
-    TreeRootsReply,
-    TreeSums,
-    TreeSumsReply,
-    Write,
-    WriteReply,
-)
+from quorate.net.messages import Status
+from quorate.node.messages import Message
 from quorate.storage.envelope import unpack
 from tests.unit.exchange_cluster import (
     damage,

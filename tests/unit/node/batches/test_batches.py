@@ -9,21 +9,20 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import PeerError, StorageError
+from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
-from quorate.node.messages import (
+from quorate.dynamo.quorum.messages import Read, ReadReply, Write
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.net.messages import Status
+from quorate.node.batches.messages import (
     BATCH_REQUESTS_MAX,
     BATCHED_RECORD_BYTES_MAX,
-    Message,
-    Read,
     ReadBatch,
     ReadBatchReply,
-    ReadReply,
-    Status,
-    Write,
     WriteBatch,
     WriteBatchReply,
 )
-from quorate.node.store import Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.node.messages import Message
 from tests.unit.small_cluster import SmallCluster
 
 KEYS = [b"k%d" % number for number in range(8)]

@@ -10,13 +10,15 @@ from typing import Any
 import pytest
 
 from quorate.api.bucket_sizes import readable_sizes
+from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, stored_bucket
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.node.buckets.bucket_epochs import UNUSED
 from quorate.node.crdt.changes import IF_UNCHANGED
 from quorate.node.reports import bucket_census
 from quorate.node.reports.bucket_sizes import SizesRequest
 from quorate.node.reports.key_counts import CountRequest
-from quorate.node.store import Admin, Failure, GetResult, KeysRequest, MembershipChange, PutResult
+from quorate.node.store import Admin, KeysRequest, MembershipChange
 from quorate.node.transactions.protocol import APPLY, COMMIT
 from tests.unit.bucket_commands import delete, done, sizes, step, stored, write
 from tests.unit.membership_cluster import MembershipCluster

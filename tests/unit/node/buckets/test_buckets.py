@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.dynamo.ring.transition import Stage
-from quorate.node.store import Admin, Failure, MembershipChange
+from quorate.node.store import Admin, MembershipChange
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
 

@@ -11,13 +11,15 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.dynamo.hints.hint import unpack_hint
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.restore.merged_records import merged_records
-from quorate.node.store import Admin, Failure, LifetimeRequest, MembershipChange, PutRequest, PutResult, RestoredRecord
+from quorate.node.store import Admin, LifetimeRequest, MembershipChange, RestoredRecord
 from tests.unit.cluster_client import session_of
 from tests.unit.conversion_cluster import ConversionCluster, add, beside_a_plan, started
 from tests.unit.resp_session import command

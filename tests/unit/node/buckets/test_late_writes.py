@@ -8,13 +8,15 @@ from typing import Any
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, stored_bucket
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.buckets.late_write_rules import SPAN_MS, SPANS_MAX
 from quorate.node.buckets.lone_spans import SPANS_KEY
 from quorate.node.crdt.changes import ADD, ASSIGN, Change
 from quorate.node.crdt.elements import COUNTER, SET
-from quorate.node.store import Admin, Failure, MembershipChange, PutResult
+from quorate.node.store import Admin, MembershipChange
 from tests.unit.bucket_commands import delete, done, records_of, restore, step, write
 from tests.unit.cluster_client import call, session_of
 from tests.unit.membership_cluster import MembershipCluster

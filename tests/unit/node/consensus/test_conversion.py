@@ -6,14 +6,18 @@ from typing import Any
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
+from quorate.dynamo.quorum.messages import Write
+from quorate.dynamo.quorum.requests import GetRequest, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record_types import Ballot
 from quorate.node.consensus.registers import decode_register, joined
 from quorate.node.crdt.changes import ADD, IF_ABSENT, Change
 from quorate.node.crdt.elements import COUNTER
-from quorate.node.messages import Message, ScanReply, Write
-from quorate.node.store import Admin, Failure, GetRequest, PutRequest, PutResult
+from quorate.node.listing.messages import ScanReply
+from quorate.node.messages import Message
+from quorate.node.store import Admin
 from tests.unit.conversion_cluster import ConversionCluster, beside_a_plan
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.register_cluster import LossyCluster, put, value

@@ -8,11 +8,13 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.base.options import NodeOptions
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.transition import Stage
-from quorate.node.store import Admin, Failure, GetResult, KeysRequest, MembershipChange, PutResult
+from quorate.node.store import Admin, KeysRequest, MembershipChange
 from tests.unit.filling_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.register_cluster import cut_off, lose

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from quorate.node.store import Failure, PutRequest
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import PutRequest
 from tests.unit.cell_changes import add, assert_equal_copies, held, increment_through
 from tests.unit.small_cluster import SmallCluster
 

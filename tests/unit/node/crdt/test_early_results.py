@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.dynamo.quorum.messages import Contested, ForwardReply
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import encode_record
 from quorate.dynamo.versions.write_rules import Rules
 from quorate.node.crdt.changes import ASSIGN, Change
-from quorate.node.messages import Contested, EarlyResult, ForwardReply
+from quorate.node.crdt.messages import EarlyResult
 from quorate.node.pages.page_set import PageSet
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.paged_cluster import client

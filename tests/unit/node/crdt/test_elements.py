@@ -8,8 +8,10 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import CallerError, PeerError, WrongType
+from quorate.base.failure import Failure
 from quorate.base.limits import CELLS_BYTES_MAX, CELLS_MAX
 from quorate.base.options import NodeOptions
+from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.record import Cell, Record, encode_record, record_of_peer
 from quorate.node.crdt.changes import (
     ADD,
@@ -26,7 +28,6 @@ from quorate.node.crdt.changes import (
 )
 from quorate.node.crdt.elements import EXPIRY, HASH, SET, SORTED_SET, score_in, score_of
 from quorate.node.crdt.writes import CellWrite
-from quorate.node.store import Failure, GetResult, PutRequest
 from tests.unit.cell_changes import TIMEOUT_MS, add, assert_equal_copies, change, field, held, increment, remove
 from tests.unit.small_cluster import SmallCluster
 

@@ -6,10 +6,11 @@ from typing import Any
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.crdt.changes import ADD, ASSIGN, CLEAR, IF_GREATER, Change
 from quorate.node.crdt.elements import EXPIRY, SET, SORTED_SET, score_of
-from quorate.node.store import Failure, PutRequest
 from tests.unit.cell_changes import (
     TIMEOUT_MS,
     add,

@@ -7,12 +7,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.messages import Contested
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.crdt.sums import marks_in
-from quorate.node.messages import Contested, PagesAsk
 from quorate.node.pages import mark_trees
-from quorate.node.store import Failure, PutRequest, PutResult
+from quorate.node.pages.messages import PagesAsk
 from tests.unit.counted_members import SIZE, agree, count, do, forget, intercept, part
 from tests.unit.long_commands import (
     Longest,

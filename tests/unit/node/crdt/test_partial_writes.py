@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from quorate.base.options import NodeOptions
+from quorate.dynamo.quorum.messages import Write
 from quorate.node.crdt.changes import ASSIGN, Change
 from quorate.node.crdt.elements import HASH
-from quorate.node.messages import PartialWrite, Write
+from quorate.node.crdt.messages import PartialWrite
 from tests.unit.cell_changes import add, assert_equal_copies, change, held
 from tests.unit.small_cluster import SmallCluster
 

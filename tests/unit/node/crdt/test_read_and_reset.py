@@ -6,7 +6,10 @@ from typing import Any
 
 import pytest
 
-from quorate.node.messages import FarWrite, Message, ReadReply, TurnAsk, Write
+from quorate.dynamo.quorum.messages import ReadReply, Write
+from quorate.node.leases.messages import TurnAsk
+from quorate.node.messages import Message
+from quorate.node.regions.messages import FarWrite
 from tests.unit.redis_cluster import AP, EU, US, Regions, TaggedCluster, hold_back, is_refused, on_key, reply_of, send
 from tests.unit.takes import work_through_faults
 

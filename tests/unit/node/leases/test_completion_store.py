@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.requests import Taker
 from quorate.node.leases.takes import Receipt, Span
-from quorate.node.store import Taker
 from quorate.storage.documents import opened
 from tests.unit.small_cluster import SmallCluster
 

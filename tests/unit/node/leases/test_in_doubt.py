@@ -10,24 +10,16 @@ import pytest
 
 from quorate.base.limits import TAKE_IN_DOUBT_MS_MAX
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.messages import ForwardPut, ForwardReply, HintedWrite, ReadReply, Write
 from quorate.dynamo.versions.record import decode_record
+from quorate.node.batches.messages import WriteBatch
 from quorate.node.crdt.changes import REMOVE_SEEN
+from quorate.node.crdt.messages import PartialWrite
 from quorate.node.expiry.key_epochs import holds_values
 from quorate.node.leases import completion_store
+from quorate.node.leases.messages import ReceiptsWrite, TakeNoticeReply, TurnReply
 from quorate.node.leases.takes import RECEIPTS_KEPT_MS
-from quorate.node.messages import (
-    FarWrite,
-    ForwardPut,
-    ForwardReply,
-    HintedWrite,
-    PartialWrite,
-    ReadReply,
-    ReceiptsWrite,
-    TakeNoticeReply,
-    TurnReply,
-    Write,
-    WriteBatch,
-)
+from quorate.node.regions.messages import FarWrite
 from quorate_testing.sim.mutants.registry import planted
 from tests.planted_bugs import caught
 from tests.unit.redis_cluster import (

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from quorate.node.messages import ReceiptsAsk, ReceiptsWrite, TakeNoticeReply
+from quorate.node.leases.messages import ReceiptsAsk, ReceiptsWrite, TakeNoticeReply
 from quorate.node.store import Admin, MembershipChange
 from tests.unit.redis_cluster import TaggedCluster, drop, on_key, reply_of, send
 from tests.unit.resp_session import Session

@@ -6,9 +6,11 @@ from typing import Any
 
 import pytest
 
+from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.node.expiry.messages import ForwardLifetime
 from quorate.node.leases.lease_table import HOLD_MS, KEPT_MS, LIFETIME, MOVE, NEXT_MS, WRITE, Grant, TurnTable
-from quorate.node.messages import ForwardLifetime, Read, TurnAsk, Write
+from quorate.node.leases.messages import TurnAsk
 from quorate.node.store import MembershipChange
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import TaggedCluster, disagree, hold_back, race, send

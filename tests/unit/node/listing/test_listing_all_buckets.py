@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.node.store import Failure, KeysPage, KeysRequest
+from quorate.node.store import KeysPage, KeysRequest
 from tests.unit.small_cluster import SmallCluster
 
 BUCKETS = (b"a", b"default", b"single")

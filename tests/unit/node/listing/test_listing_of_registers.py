@@ -5,9 +5,11 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.keyspace import ALL_BUCKETS
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.messages import Message, RegisterAccept
-from quorate.node.store import KeysPage, KeysRequest, PutRequest
+from quorate.node.consensus.messages import RegisterAccept
+from quorate.node.messages import Message
+from quorate.node.store import KeysPage, KeysRequest
 from tests.unit.small_cluster import SmallCluster
 
 KEY = b"{t}k"

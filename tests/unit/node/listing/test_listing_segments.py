@@ -6,7 +6,9 @@ from typing import Any
 
 import pytest
 
-from quorate.node.store import Failure, KeysRequest, PutRequest
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import PutRequest
+from quorate.node.store import KeysRequest
 from tests.unit.small_cluster import SmallCluster
 
 KEYS = [b"{%d}%d" % (tag, number) for tag in range(12) for number in range(2)]

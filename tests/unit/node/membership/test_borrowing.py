@@ -6,8 +6,9 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
-from quorate.node.store import GetResult, MembershipChange, PutResult
+from quorate.node.store import MembershipChange
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
 

@@ -6,10 +6,11 @@ from typing import Any
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.dynamo.ring.metadata import without_secrets
 from quorate.node.membership.candidates import CANDIDATES_MAX, SILENT_AFTER_MS
-from quorate.node.messages import CandidacyReply
-from quorate.node.store import Failure, MembershipChange
+from quorate.node.membership.messages import CandidacyReply
+from quorate.node.store import MembershipChange
 from tests.unit.membership_cluster import MembershipCluster, ask, candidacy
 
 

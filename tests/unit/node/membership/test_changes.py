@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.membership.paxos.protocol import Prepare
 from quorate.node.messages import Message
-from quorate.node.store import Admin, Failure, MembershipChange
+from quorate.node.store import Admin, MembershipChange
 from tests.unit.membership_cluster import MembershipCluster
 
 LEAVE = MembershipChange("leave", "n2")

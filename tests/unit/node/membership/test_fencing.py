@@ -7,11 +7,15 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.messages import ForwardReply, ReadReply, Write, WriteReply
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.transition import Stage
+from quorate.net.messages import Status
 from quorate.node.membership import current_ring
 from quorate.node.membership.paxos.protocol import Assent, Prepare, Promise
-from quorate.node.messages import ForwardReply, Message, ReadReply, Status, Write, WriteReply
-from quorate.node.store import Admin, Failure, GetRequest, GetResult, MembershipChange, PutRequest, PutResult
+from quorate.node.messages import Message
+from quorate.node.store import Admin, MembershipChange
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 

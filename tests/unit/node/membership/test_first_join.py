@@ -6,10 +6,12 @@ from collections.abc import Callable
 
 import pytest
 
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.store import Failure, GetResult, MembershipChange, PutResult
+from quorate.node.store import MembershipChange
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
 STARTS_AFTER_MS = 3_000

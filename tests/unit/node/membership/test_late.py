@@ -6,17 +6,20 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.buckets.bucket_changes import ASKED_MAX
 from quorate.node.membership.current_ring import ASK_INTERVAL_MS as RING_ASK_INTERVAL_MS
 from quorate.node.membership.departure import LINGER_MIN_MS, STALLED_MS
+from quorate.node.membership.messages import StandingAsk
 from quorate.node.membership.paxos.ledger import Memory
 from quorate.node.membership.paxos.proposer import ATTEMPT_TIMEOUT_MS, ATTEMPTS_MAX, BACKOFF_MAX_MS
 from quorate.node.membership.paxos.protocol import Announcement, RecoveryAnswer, RingAsk
 from quorate.node.membership.paxos.voter_recovery import ASK_INTERVAL_MS
 from quorate.node.membership.plans.driver import LEAVER_PATIENCE_MS
-from quorate.node.messages import HoldsAsk, Message, StandingAsk
-from quorate.node.store import Admin, Failure, MembershipChange
+from quorate.node.messages import Message
+from quorate.node.store import Admin, MembershipChange
+from quorate.node.tombstones.messages import HoldsAsk
 from tests.unit.membership_cluster import MembershipCluster
 
 LEAVE = MembershipChange("leave", "n4")

@@ -6,12 +6,15 @@ from functools import partial
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.gossip import GossipDigest, GossipStates, GossipSyn
+from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.repair.messages import TreeRoots
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.membership.plans.bootstrap import FILLED_KEY
-from quorate.node.messages import Message, TreeRoots
-from quorate.node.store import Admin, Failure, MembershipChange, PutResult
+from quorate.node.messages import Message
+from quorate.node.store import Admin, MembershipChange
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
 AFTER_MS = [0, 1, 2, 5, 20, 50, 100, 300, 1_000]

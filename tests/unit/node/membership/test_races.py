@@ -5,11 +5,12 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.errors import CallerError, StorageError
+from quorate.base.failure import Failure
 from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import Change, Decided
 from quorate.node.membership.paxos.protocol import Accept, Announcement, Assent, Prepare, Promise, Refusal
 from quorate.node.messages import Message
-from quorate.node.store import Admin, Failure, MembershipChange
+from quorate.node.store import Admin, MembershipChange
 from tests.unit.membership_cluster import MembershipCluster
 
 STEPS = range(1, 14)

@@ -6,14 +6,20 @@ import msgspec
 import pytest
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.messages import Write
+from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.repair.messages import LeafKeysReply
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.regions import owners_by_region
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.membership.plans.bootstrap import FIRST_AWAITED_MS
 from quorate.node.membership.plans.plan import plan_join, plan_leave, plan_rename, plan_replace, start
 from quorate.node.membership.service import LINGER_MAX_MS
-from quorate.node.messages import FarWrite, HoldsAsk, LeafKeysReply, Message, Write
-from quorate.node.store import Failure, GetResult, MembershipChange, PutResult
+from quorate.node.messages import Message
+from quorate.node.regions.messages import FarWrite
+from quorate.node.store import MembershipChange
+from quorate.node.tombstones.messages import HoldsAsk
 from tests.property.transition_model import member
 from tests.unit.filling_cluster import set_bucket
 from tests.unit.membership_cluster import KEYS, MembershipCluster

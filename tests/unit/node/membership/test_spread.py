@@ -8,11 +8,14 @@ from quorate.base.errors import PeerError
 from quorate.base.limits import HOLDS_ENTRIES_MAX
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.gossip import ROUND_INTERVAL_MS
+from quorate.dynamo.repair.messages import TreeRoots
 from quorate.dynamo.ring.transition import Stage
+from quorate.net.messages import Status
 from quorate.net.waits import run
 from quorate.node.membership.paxos.protocol import Accept, Announcement, Prepare
-from quorate.node.messages import HoldsAsk, HoldsReply, Message, Status, TreeRoots
+from quorate.node.messages import Message
 from quorate.node.store import Admin, MembershipChange
+from quorate.node.tombstones.messages import HoldsAsk, HoldsReply
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.tree_twin import digests_in
 

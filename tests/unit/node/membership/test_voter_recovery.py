@@ -7,11 +7,14 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.messages import Read, ReadReply, Write, WriteReply
+from quorate.net.messages import Status
 from quorate.node.membership.current_ring import WIPED as EMPTY
 from quorate.node.membership.paxos.ledger import Memory
 from quorate.node.membership.paxos.voter_recovery import ASK_INTERVAL_MS, PATIENCE_MS
-from quorate.node.messages import HoldsAsk, HoldsReply, Read, ReadReply, Status, Write, WriteReply
-from quorate.node.store import Admin, Failure, KeysRequest, MembershipChange
+from quorate.node.store import Admin, KeysRequest, MembershipChange
+from quorate.node.tombstones.messages import HoldsAsk, HoldsReply
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.node.store import Failure, MembershipChange
+from quorate.base.failure import Failure
+from quorate.node.store import MembershipChange
 from tests.unit.membership_cluster import MembershipCluster
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.limits import CELLS_BYTES_MAX
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import HASH
-from quorate.node.store import PutRequest, PutResult
 from tests.unit.outcome_cluster import KEY, OutcomeCluster
 
 NAME_BYTES = 32_000

@@ -11,14 +11,15 @@ from msgspec import msgpack
 
 from quorate._process import collect_young_objects
 from quorate.base.limits import PAGES_KEPT_MS
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.dynamo.versions.record import decode_record
+from quorate.node.consensus.messages import RegisterAccept
 from quorate.node.consensus.registers import decode_register
 from quorate.node.crdt.changes import ASSIGN, Change, adopts
 from quorate.node.crdt.elements import HASH
 from quorate.node.crdt.sums import marks_in
-from quorate.node.messages import PagesOffer, RegisterAccept
-from quorate.node.store import PutRequest, PutResult
+from quorate.node.pages.messages import PagesOffer
 from tests.unit.long_commands import Longest, coordinated, while_running
 from tests.unit.paged_cluster import both_kinds, client, cluster_of, fields, held_fields
 

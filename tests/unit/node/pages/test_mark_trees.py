@@ -11,10 +11,10 @@ from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.crdt.sums import marks_in
-from quorate.node.messages import Collect
 from quorate.node.pages.mark_trees import trees_in
 from quorate.node.pages.merge import synced
 from quorate.node.store import MembershipChange
+from quorate.node.tombstones.messages import Collect
 from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, sweep
 from tests.unit.counted_members import SIZE, agree, count, do, part
 from tests.unit.long_commands import Longest

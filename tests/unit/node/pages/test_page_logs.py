@@ -12,9 +12,9 @@ from quorate.base.limits import PAGES_KEPT_MS
 from quorate.base.ports import Space
 from quorate.data import paged_reads
 from quorate.dynamo.ring.buckets import Conflicts
-from quorate.node.messages import PagesAsk, PagesPush
 from quorate.node.pages.layout import roots_in
 from quorate.node.pages.members import PagedMembers
+from quorate.node.pages.messages import PagesAsk, PagesPush
 from quorate.node.pages.page_log import LOGS, ids_in, pages_in
 from quorate.node.pages.page_set import ID_BYTES, children_in
 from tests.unit.paged_cluster import (

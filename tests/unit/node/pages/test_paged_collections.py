@@ -14,8 +14,8 @@ from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.dynamo.versions.record import decode_record
-from quorate.node.messages import PagesAsk
 from quorate.node.pages.layout import is_paged
+from quorate.node.pages.messages import PagesAsk
 from quorate.node.pages.page_set import ID_BYTES, LEAF, PAGES
 from quorate.node.store import MembershipChange
 from tests.unit.paged_cluster import both_kinds, client, cluster_of, fields, held_fields, pages_of

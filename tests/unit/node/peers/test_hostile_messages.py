@@ -11,30 +11,21 @@ import pytest
 
 from quorate.base.errors import PeerError
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.messages import ForwardPut, HintedRead, HintedWrite, Read, ReadReply, Write
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.repair.messages import LeafKeys
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
+from quorate.net.messages import Status
 from quorate.net.waits import run
 from quorate.node.crdt.changes import ADD, ASSIGN, RAISE, Change
 from quorate.node.crdt.elements import COUNTER, EXPIRY, HASH, SET, SORTED_SET, score_of
+from quorate.node.listing.messages import Scan, ScanPosition
+from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.membership.paxos.protocol import Accept, Announcement, Ballot, Prepare, RingValue
-from quorate.node.messages import (
-    Candidacy,
-    CandidacyReply,
-    ForwardPut,
-    HintedRead,
-    HintedWrite,
-    HoldsAsk,
-    Introduction,
-    LeafKeys,
-    Message,
-    Read,
-    ReadReply,
-    Scan,
-    ScanPosition,
-    Status,
-    StoreState,
-    Write,
-)
-from quorate.node.store import KeysPage, KeysRequest, PutRequest, PutResult
+from quorate.node.messages import Message
+from quorate.node.peers.messages import Introduction, StoreState
+from quorate.node.store import KeysPage, KeysRequest
+from quorate.node.tombstones.messages import HoldsAsk
 from quorate.storage.envelope import digest_of, pack
 from quorate_testing.fuzz.__main__ import PORTS, fuzz
 from tests.unit.exchange_cluster import exchange

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.node.messages import Introduction, IntroductionReply, Message, Read, Write
-from quorate.node.store import PutResult
+from quorate.dynamo.quorum.messages import Read, Write
+from quorate.dynamo.quorum.requests import PutResult
+from quorate.node.messages import Message
+from quorate.node.peers.messages import Introduction, IntroductionReply
 from tests.unit.small_cluster import SmallCluster
 
 

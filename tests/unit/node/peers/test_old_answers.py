@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from quorate.node.messages import Message, ReadReply
-from quorate.node.store import PutResult
+from quorate.dynamo.quorum.messages import ReadReply
+from quorate.dynamo.quorum.requests import PutResult
+from quorate.node.messages import Message
 from tests.unit.small_cluster import SmallCluster
 
 ONE_WAY_MS = 100

@@ -8,11 +8,12 @@ from __future__ import annotations
 import pytest
 
 from quorate.dynamo.gossip.failure_detector import FailureDetector
+from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.silence import ASIDE_MS_MAX, SILENT_MS, TIMES_USUAL, Silence
 from quorate.dynamo.gossip.silence_check import LATE_MS, check_silence
+from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, Write
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.net.requests import AGED_TURNS, TICK_MS, RequestTable
-from quorate.node.messages import HintedRead, HintedWrite, Probe, Read, Write
-from quorate.node.store import GetRequest, GetResult, PutRequest, PutResult
 from tests.unit.small_cluster import Ports, SmallCluster, World
 
 NOTICED_MS = SILENT_MS + (AGED_TURNS + 1) * TICK_MS

@@ -10,6 +10,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.dynamo.gossip.failure_detector import (
     DISTANCE_WINDOW_MS,
@@ -18,11 +19,14 @@ from quorate.dynamo.gossip.failure_detector import (
     TICK_INTERVAL_MS,
     FailureDetector,
 )
+from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.silence import SILENT_MS
+from quorate.dynamo.quorum.messages import Read
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.net.requests import TICK_MS
-from quorate.node.messages import Probe, Read, RegisterAccept
-from quorate.node.store import Admin, Failure, GetRequest, GetResult, PutRequest, PutResult
+from quorate.node.consensus.messages import RegisterAccept
+from quorate.node.store import Admin
 from tests.sampling import examples
 from tests.unit.cell_changes import increment_through
 from tests.unit.small_cluster import SmallCluster

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.node.store import Failure
+from quorate.base.failure import Failure
 from tests.unit.filling_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster
 

@@ -6,12 +6,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
+from quorate.dynamo.quorum.messages import WriteReply
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.joint import JointPlacements
-from quorate.node.messages import FarWrite, Status, WriteReply
+from quorate.net.messages import Status
+from quorate.node.regions.messages import FarWrite
 from quorate.node.regions.replication import _PassedOn
-from quorate.node.store import Failure, PutResult
 from tests.unit.filling_cluster import fill_disks
 from tests.unit.small_cluster import SmallCluster
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.reports import bucket_census
-from quorate.node.store import PutResult
 from tests.unit.bucket_commands import sizes
 from tests.unit.long_commands import calls_per_turn
 from tests.unit.membership_cluster import MembershipCluster

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.read_only import Cause
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.reports.readiness import PATIENCE_MS
-from quorate.node.store import PutResult
 from tests.unit.filling_cluster import KEYS, come_back_empty, filled, stocked, until_filled
 from tests.unit.small_cluster import SmallCluster
 

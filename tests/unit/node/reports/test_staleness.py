@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.limits import (
     STALENESS_COMMITS,
     STALENESS_GENERATION_MS,
@@ -16,9 +17,10 @@ from quorate.base.limits import (
     STALENESS_TRIALS,
     STALENESS_WAITING_MAX,
 )
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.reports.staleness.trials import Trials
-from quorate.node.store import Admin, Failure, GetResult, PutResult
+from quorate.node.store import Admin
 from tests.unit.small_cluster import SmallCluster
 
 PUTS = STALENESS_SAMPLES_MIN // 2

@@ -8,14 +8,16 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.limits import RESTORE_BATCHES_MAX
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.epochs import EPOCHS_PER_BLOCK
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, decode_record, encode_record
 from quorate.node.crdt.changes import ADD, ASSIGN, Change
 from quorate.node.crdt.elements import COUNTER, SET
 from quorate.node.restore.restoring import EPOCHS_AHEAD_MAX
-from quorate.node.store import Admin, Failure, PutRequest, PutResult, RestoredRecord
+from quorate.node.store import Admin, RestoredRecord
 from tests.unit.bucket_commands import records_of, restore
 from tests.unit.small_cluster import SmallCluster
 

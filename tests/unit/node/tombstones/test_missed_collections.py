@@ -7,20 +7,16 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import PeerError
+from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
-from quorate.node.messages import (
-    HoldsAsk,
-    HoldsReply,
-    Introduction,
-    IntroductionReply,
-    LeafKeysReply,
-    Message,
-    Status,
-    StoreState,
-    Write,
-)
-from quorate.node.store import Failure, GetResult, PutResult
+from quorate.dynamo.quorum.messages import Write
+from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.dynamo.repair.messages import LeafKeysReply
+from quorate.net.messages import Status
+from quorate.node.messages import Message
+from quorate.node.peers.messages import Introduction, IntroductionReply, StoreState
+from quorate.node.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.node.tombstones.stamps import make_stamp
 from tests.planted_bugs import caught
 from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, sweep

@@ -8,9 +8,9 @@ from msgspec.structs import replace
 from quorate.base.limits import SCAN_CHUNK_BYTES
 from quorate.base.ports import Space
 from quorate.net.waits import run
-from quorate.node.messages import Collect, CollectAsk
 from quorate.node.tombstones import collector
 from quorate.node.tombstones import sweep as sweep_module
+from quorate.node.tombstones.messages import Collect, CollectAsk
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, deleted, sweep
 from tests.unit.small_cluster import SmallCluster
 

@@ -8,9 +8,12 @@ from quorate.base.errors import StorageError
 from quorate.base.limits import SWEEP_CHUNK_RECORDS
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.messages import Write, WriteReply
+from quorate.dynamo.quorum.requests import GetResult, PutResult
+from quorate.net.messages import Status
 from quorate.net.waits import run
-from quorate.node.messages import HoldsAsk, HoldsReply, Message, Status, Write, WriteReply
-from quorate.node.store import GetResult, PutResult
+from quorate.node.messages import Message
+from quorate.node.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.storage.envelope import digest_of, pack
 from tests.unit.collecting import lose_hints
 from tests.unit.exchange_cluster import exchange

@@ -8,10 +8,13 @@ import pytest
 from quorate.base.errors import StorageError
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
+from quorate.dynamo.quorum.messages import Write
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, decode_record
+from quorate.net.messages import Status
 from quorate.net.waits import run
-from quorate.node.messages import Collect, CollectAsk, CollectReply, Message, Status, Write
-from quorate.node.store import GetResult, PutResult
+from quorate.node.messages import Message
+from quorate.node.tombstones.messages import Collect, CollectAsk, CollectReply
 from quorate.node.tombstones.stamp_store import PREFIX as STAMPS
 from quorate.storage.documents import opened
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, deleted, gone, lose_hints, sweep

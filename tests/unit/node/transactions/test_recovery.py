@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
+from quorate.base.failure import Failure
 from quorate.base.limits import COMMIT_MARK_KEPT_MS
-from quorate.node.store import Failure, PutRequest
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.transactions.protocol import APPLY, COMMIT, FORGET, PREPARE
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.base import limits
-from quorate.node.messages import Read
+from quorate.dynamo.quorum.messages import Read
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 
 _SUM = """

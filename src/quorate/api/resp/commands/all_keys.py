@@ -23,13 +23,14 @@ from quorate.api.resp.options import SCAN_OPTIONS, parse_options
 from quorate.api.resp.scan_cursors import CURSOR_MAX
 from quorate.base import steps
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import slot_of_name
 from quorate.base.limits import SLOTS
 from quorate.data import listing
 from quorate.data.failures import Failed
 from quorate.data.key_patterns import KeyPattern
 from quorate.node.reports.key_counts import CountRequest
-from quorate.node.store import Admin, Failure
+from quorate.node.store import Admin
 
 LISTED_KEYS_MAX: Final = 10_000
 """DBSIZE lists this many keys with a quorum. If there are more, it has the replicas count them."""

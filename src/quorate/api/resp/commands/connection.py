@@ -15,8 +15,8 @@ from quorate.api.resp import first_release, replies
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
 from quorate.api.resp.options import database_number
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.limits import CLIENT_NAME_BYTES_MAX
-from quorate.node.store import Failure
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

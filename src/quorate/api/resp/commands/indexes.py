@@ -19,13 +19,14 @@ from quorate.api.resp.command import ADMIN, ANY_NUMBER, READ, Command
 from quorate.api.resp.commands.kv import got
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data import indexes
 from quorate.data.session import Options, Session
 from quorate.node.indexes.declarations import Index, IndexChange, IndexType
 from quorate.node.indexes.queries import IndexesDocument
-from quorate.node.store import Failure, KeysPage
+from quorate.node.store import KeysPage
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

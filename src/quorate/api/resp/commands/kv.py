@@ -34,6 +34,7 @@ from quorate.api.resp.options import NO_LIMIT, TimeLimit, flag, parse_options, t
 from quorate.api.resp.pending_replies import PendingReply
 from quorate.api.resp.replies import bulk_header
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import stored_bucket
 from quorate.base.limits import REPLICAS_MAX
 from quorate.base.ranges import COUNT_MAX
@@ -42,12 +43,12 @@ from quorate.data.keys import condition_of_context
 from quorate.data.lifetimes import expiring_at, follows_bucket
 from quorate.data.session import Session
 from quorate.data.typed_values import is_typed, siblings_of
+from quorate.dynamo.quorum.requests import AGE_MAX_MS, AGE_UNKNOWN, GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.context import context_token, decode_context
 from quorate.dynamo.versions.record import Context, Sibling
 from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_PRESENT, IF_UNCHANGED
 from quorate.node.retries.operations import AGE_ASSUMED
-from quorate.node.store import AGE_MAX_MS, AGE_UNKNOWN, Failure, GetRequest, GetResult, PutRequest, PutResult
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

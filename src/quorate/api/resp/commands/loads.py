@@ -11,6 +11,7 @@ from quorate.api.arguments import content_type, integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name, check_key, stored_bucket
 from quorate.base.ranges import COUNT_MAX
 from quorate.data.fan_out import for_each
@@ -24,7 +25,7 @@ from quorate.node.restore.loaded_rows import (
     RowEncoder,
     decode_rows,
 )
-from quorate.node.store import Admin, Failure
+from quorate.node.store import Admin
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

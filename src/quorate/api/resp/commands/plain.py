@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING, Final
 from quorate.api.resp import replies
 from quorate.api.resp.call import repeat_if_unprepared
 from quorate.api.resp.pending_replies import PendingReply
+from quorate.base.failure import Failure
 from quorate.data.lifetimes import BUCKET
 from quorate.data.types.cells import WRONG_TYPE
 from quorate.data.types.counters import addition
 from quorate.data.types.hashes import assignment
 from quorate.data.types.strings import latest
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.node.crdt.changes import ADDED
-from quorate.node.store import Failure, GetRequest, GetResult, PutRequest, PutResult
 
 if TYPE_CHECKING:
     from quorate.api.resp.command import Handler

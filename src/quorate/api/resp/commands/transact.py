@@ -21,10 +21,10 @@ from quorate.base.databases import PREFIXES
 from quorate.base.keyspace import split_name
 from quorate.data.conditional_writes import Condition, snapshot, write_if
 from quorate.data.lifetimes import BUCKET
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.context import decode_context
 from quorate.node.crdt.changes import IF_UNCHANGED
-from quorate.node.store import PutRequest
 
 
 async def _transact(call: Call, arguments: list[bytes]) -> bytes:

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 from quorate.api.resp import replies
 from quorate.base import limits
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.data.failures import Failed
-from quorate.node.store import Failure
 
 if TYPE_CHECKING:
     from quorate.api.resp.scripting.sandbox import LuaSandbox

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import answers, pause
 from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.messages import StandingAsk
 from quorate.node.membership.paxos.protocol import majority
-from quorate.node.messages import StandingAsk
-from quorate.node.store import Failure
 
 PATIENCE_MS: Final = 3_000
 ASK_TIMEOUT_MS: Final = 500

@@ -21,6 +21,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, QuorateError, Unavailable
+from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
 from quorate.base.plain_text import shell_word
 from quorate.base.read_only import Fence
@@ -42,7 +43,6 @@ from quorate.node.membership.paxos.protocol import (
     RingValue,
 )
 from quorate.node.membership.plans.succession import check_succession
-from quorate.node.store import Failure
 
 log = logging.getLogger(__name__)
 

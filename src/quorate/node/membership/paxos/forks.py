@@ -21,6 +21,7 @@ from typing import Final
 from msgspec.structs import asdict, replace
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
 from quorate.dynamo.ring.buckets import DEFAULTS, NOTHING_SET, BucketTable
 from quorate.dynamo.ring.metadata import ClusterMetadata, of_value
@@ -30,7 +31,7 @@ from quorate.node.buckets.bucket_changes import BucketChanges
 from quorate.node.membership.current_ring import RingKeeper
 from quorate.node.membership.paxos.decisions import Change, RingDecisions
 from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.store import Admin, Failure
+from quorate.node.store import Admin
 
 log = logging.getLogger(__name__)
 

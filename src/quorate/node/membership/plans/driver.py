@@ -30,6 +30,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.gossip.gather import Answers, ask
@@ -39,13 +40,12 @@ from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.ring.view import ClusterView
 from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.messages import StandingAsk, StandingReply
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.advance import Waiting, may_advance, readers_away
 from quorate.node.membership.plans.bootstrap import PlanFilling
 from quorate.node.membership.plans.obstacles import blocked_by
 from quorate.node.membership.plans.succession import advanced, taken_back
-from quorate.node.messages import StandingAsk, StandingReply
-from quorate.node.store import Failure
 from quorate.node.transactions.emptied_note import EmptiedNote
 
 log = logging.getLogger(__name__)

@@ -11,6 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
 from quorate.base.plain_text import shell_word
 from quorate.dynamo.gossip.peers import Peers
@@ -23,7 +24,7 @@ from quorate.node.membership.current_ring import RingKeeper
 from quorate.node.membership.paxos.protocol import majority
 from quorate.node.membership.plans.advance import held_up_by
 from quorate.node.membership.plans.lost import removal
-from quorate.node.store import Failure, MembershipChange
+from quorate.node.store import MembershipChange
 
 CONNECTING_MS: Final = 1_000.0
 """After a start, members that run are connected within this time."""

@@ -16,6 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
 from quorate.base.plain_text import shell_word
 from quorate.dynamo.gossip.gather import Answers, ask
@@ -53,8 +54,8 @@ from quorate.node.membership.plans.risks import refused_for_good
 from quorate.node.membership.plans.succession import forced, plan_with_copies, started, taken_back
 from quorate.node.membership.reachable_members import Present, find_reachable
 from quorate.node.membership.workers import called
-from quorate.node.messages import StatusRequest
-from quorate.node.store import Admin, Failure, MembershipChange, Remedy
+from quorate.node.reports.messages import StatusRequest
+from quorate.node.store import Admin, MembershipChange, Remedy
 from quorate.node.transactions.partial_transactions import Survey, refusal, remedied, remedy_warnings
 from quorate.node.transactions.trace_survey import TraceSurvey
 

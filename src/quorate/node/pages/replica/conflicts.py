@@ -9,8 +9,8 @@ from quorate.base.errors import StorageError
 from quorate.base.limits import CONTESTS_MAX
 from quorate.base.node_ports import Ports
 from quorate.dynamo.quorum.second_round import Told
+from quorate.net.messages import Status
 from quorate.net.waits import pause, run
-from quorate.node.messages import Status
 from quorate.node.pages.conflicts import Contest, telling, told_by_trees
 from quorate.node.pages.layout import roots_of
 from quorate.node.pages.replica.store import CONTESTED, PageStore

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.dynamo.versions.write_rules import Rules
 from quorate.net.waits import pause, run
 from quorate.node.crdt.key_queues import WaitingRequest
@@ -15,7 +16,6 @@ from quorate.node.pages.layout import roots_of
 from quorate.node.pages.long_writes import rehearsing
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.selections import BEING_SELECTED, LongSelection
-from quorate.node.store import Failure
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator

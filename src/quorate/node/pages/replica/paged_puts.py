@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.new_versions import Coordinated, FirstRound, Redo
 from quorate.dynamo.versions.record import Cell, Cells, Context, Record, VersionVector, decode_record, encode_record
@@ -16,7 +17,6 @@ from quorate.node.pages import layout, mark_trees, puts
 from quorate.node.pages.layout import is_paged, paged_in
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.selections import foreign_sums
-from quorate.node.store import PutRequest
 
 
 class PagedPuts:

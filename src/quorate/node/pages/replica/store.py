@@ -20,6 +20,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
 from quorate.base.limits import (
     PAGE_CACHE_BYTES,
     PAGE_ENTRIES_WAITING_MAX,
@@ -34,15 +35,15 @@ from quorate.base.ports import Clock
 from quorate.base.steps import Wait
 from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.record import Record, decode_record
-from quorate.node.messages import Message, PagesPush
+from quorate.node.messages import Message
 from quorate.node.pages.layout import is_paged, may_be_paged, roots_of
 from quorate.node.pages.merge import SHORT_MERGE_STEPS, Merge, merging, synced
+from quorate.node.pages.messages import PagesPush
 from quorate.node.pages.missing import LongMerge, PagesMissing
 from quorate.node.pages.page_log import ENTRY_PAGES_MAX, entry_of, ids_in, pages_in
 from quorate.node.pages.page_set import LEAF, Made, PageSet, Rows, Selections, children_in, id_of, page_key, rows_in
 from quorate.node.pages.replica.page_logs import PageLogs
 from quorate.node.pages.selections import LongSelection
-from quorate.node.store import Failure
 from quorate.storage.commit_queue import CommitQueue
 
 log: Final = logging.getLogger(__name__)

@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import PeerError, StorageError
+from quorate.base.failure import Failure
 from quorate.base.limits import (
     COLLECTION_READ_BYTES_MAX,
     PAGE_FETCHES_MAX,
@@ -27,17 +28,19 @@ from quorate.base.limits import (
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import Fence
 from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.quorum.messages import WriteReply
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record_types import Record
+from quorate.net.messages import Status
 from quorate.net.waits import answer, pause, run
-from quorate.node.messages import Message, PagesAsk, PagesOffer, PagesReply, Status, WriteReply
+from quorate.node.messages import Message
 from quorate.node.pages.members import TOO_MUCH
+from quorate.node.pages.messages import PagesAsk, PagesOffer, PagesReply
 from quorate.node.pages.missing import LongMerge, PagesMissing
 from quorate.node.pages.page_set import LEAF, PageSet, children_in, id_of, rows_in
 from quorate.node.pages.replica.selections import Selector
 from quorate.node.pages.replica.store import PageStore
 from quorate.node.pages.selections import LongSelection
-from quorate.node.store import Failure
 
 log: Final = logging.getLogger(__name__)
 

@@ -15,10 +15,11 @@ from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.versions.actor import EPOCH_MASK, make_actor
 from quorate.dynamo.versions.record_types import Actor, Dot, VersionVector
 from quorate.dynamo.versions.version_vectors import end_of_block
+from quorate.net.messages import Status
 from quorate.net.waits import answers, pause, run
-from quorate.node.messages import PagesOffer, Status
 from quorate.node.pages.adoption import BUILDERS, Adoption
 from quorate.node.pages.layout import roots_of
+from quorate.node.pages.messages import PagesOffer
 from quorate.node.pages.page_set import PageSet
 
 _OFFER_TIMEOUT_MS: Final = PAGES_KEPT_MS // 2

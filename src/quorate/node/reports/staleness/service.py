@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import (
     STALENESS_COMMITS,
@@ -40,7 +41,7 @@ from quorate.node.reports.region_lag import RegionLag
 from quorate.node.reports.staleness.figures import configurations, links_of, resolution
 from quorate.node.reports.staleness.one_way_latencies import Draw, Measured
 from quorate.node.reports.staleness.trials import TIMES_MS, Trials
-from quorate.node.store import Admin, Failure
+from quorate.node.store import Admin
 
 Reply = Callable[[Admin | Failure], None]
 _Kind = tuple[int, bool]

@@ -5,7 +5,9 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from quorate.node.store import Failure, MembershipChange, PutResult
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import PutResult
+from quorate.node.store import MembershipChange
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.settings.reloading import Reloading
 from tests.property.transition_model import member

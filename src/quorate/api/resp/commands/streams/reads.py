@@ -20,6 +20,7 @@ from quorate.api.resp.commands.streams.syntax import (
 )
 from quorate.api.resp.options import INTEGER_MAX
 from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
 from quorate.base.steps import Divided
 from quorate.data import slices
 from quorate.data.keys import Key, require_streams
@@ -28,7 +29,6 @@ from quorate.data.types import queues
 from quorate.data.types.streams import access, groups
 from quorate.data.types.streams.stored import Id, Stream, parse_id
 from quorate.node.crdt.elements import STREAM
-from quorate.node.store import Failure
 
 _VALUES: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0}
 """How many arguments follow each option."""

@@ -1,0 +1,60 @@
+"""The messages that carry many gets or puts."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from msgspec import Meta
+
+from quorate.base.limits import (
+    KIB,
+)
+from quorate.base.ranges import (
+    COUNT_MAX,
+    Body,
+    Count,
+    Hash,
+    Small,
+    StorageKey,
+    WaitMs,
+)
+from quorate.net.messages import NO_PREVIOUS, PeerMessage, PeerReply, PeerRequest
+
+BATCH_REQUESTS_MAX: Final = 64
+"""In one `ReadBatch` or `WriteBatch`."""
+BATCHED_RECORD_BYTES_MAX: Final = 8 * KIB
+"""A request with a larger record goes alone."""
+_BatchId = Annotated[int, Meta(ge=0, le=COUNT_MAX - BATCH_REQUESTS_MAX)]
+"""The ids that follow it must be valid too, because replies carry them."""
+
+
+class ReadBatch(PeerRequest, frozen=True, tag=190):
+    """Confirm these digests. Stands for one `Read` each, with the ids that follow `id`."""
+
+    id: _BatchId
+    reads: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=BATCH_REQUESTS_MAX)]
+
+
+class WriteBatch(PeerMessage, frozen=True, tag=191):
+    """Stands for one `Write` for each of `writes`, with the ids that follow `id`."""
+
+    id: _BatchId
+    ring_version: Count
+    writes: Annotated[
+        list[tuple[WaitMs, StorageKey, Body, Small, Annotated[int, Meta(ge=NO_PREVIOUS)]]],
+        Meta(max_length=BATCH_REQUESTS_MAX),
+    ]
+    """(remaining_ms, key, body, flags, previous_digest)"""
+
+
+class _BatchReply(PeerReply, frozen=True):
+    apart: Annotated[list[Small], Meta(max_length=BATCH_REQUESTS_MAX)]
+    """The places of the requests that are answered singly. `status` is that of all others."""
+
+
+class ReadBatchReply(_BatchReply, frozen=True, tag=192):
+    """OK: the replica's records have the same digests."""
+
+
+class WriteBatchReply(_BatchReply, frozen=True, tag=193):
+    """OK: the records are stored."""

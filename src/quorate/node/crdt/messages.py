@@ -1,0 +1,52 @@
+"""The messages of writes of counters and collections."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from msgspec import Meta
+
+from quorate.base.ranges import (
+    Body,
+    Count,
+    Hash,
+    Small,
+    StorageKey,
+)
+from quorate.dynamo.quorum.requests import PutResult
+from quorate.net.messages import PeerMessage, PeerRequest
+
+Edit = tuple[Count, Count, Body]
+"""Start and end of a range in the old bytes, and the bytes that replace it."""
+EDITS_MAX: Final = 256
+Edits = Annotated[tuple[Edit, ...], Meta(max_length=EDITS_MAX)]
+"""In ascending order, without overlaps."""
+
+
+class PartialWrite(PeerRequest, frozen=True, tag=53):
+    """A `Write` of a large record, as edits to the record that the replica is expected to hold (`node.crdt.edits`).
+
+    A replica that holds another record answers with `Status.WANTS_WHOLE`.
+    """
+
+    key: StorageKey
+    edits: Edits
+    flags: Small
+    previous_digest: Hash
+    """Of the record before the edits."""
+    digest: Hash
+    """Of the record after the edits."""
+
+
+class ReadAfterPuts(PeerRequest, frozen=True, tag=199):
+    """A full `Read` that waits for the puts of `key` that the receiver is coordinating."""
+
+    key: StorageKey
+
+
+class EarlyResult(PeerMessage, frozen=True, tag=74):
+    """The result of a forward, if the receiver stores the write that follows (`node.crdt.early_results`)."""
+
+    id: Count
+    write_id: Count
+    result: PutResult

@@ -1,0 +1,72 @@
+"""The messages of index queries and change feeds."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta
+
+from quorate.base.limits import (
+    LIST_PAGE_KEYS_MAX,
+)
+from quorate.base.ranges import (
+    Bucket,
+    Count,
+    Hash,
+    Partitions,
+    Small,
+)
+from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
+from quorate.node.indexes.declarations import INDEXES_MAX
+from quorate.node.indexes.feed_protocol import FeedEntry, Position
+from quorate.node.indexes.queries import Entry, Place, Span
+
+
+class IndexAsk(PeerRequest, frozen=True, tag=130):
+    """List the first entries of an index in these partitions."""
+
+    bucket: Bucket
+    index: Hash
+    partitions: Partitions
+    span: Span
+    limit: Annotated[int, Meta(ge=1, le=LIST_PAGE_KEYS_MAX)]
+
+
+class IndexReply(PeerReply, frozen=True, tag=131):
+    partitions: Partitions = []
+    """Those that the sender can answer for."""
+    entries: Annotated[list[Entry], Meta(max_length=LIST_PAGE_KEYS_MAX)] = []
+    upto: Place = b""
+    """The last place that it has looked at; empty: there are no more entries."""
+    building: bool = False
+
+
+class IndexProgressAsk(PeerMessage, frozen=True, tag=132):
+    id: Count
+    bucket: Bucket
+
+
+class IndexProgressReply(PeerMessage, frozen=True, tag=133):
+    id: Count
+    done: Annotated[dict[Hash, Small], Meta(max_length=INDEXES_MAX)]
+    """An index's id → how many partitions the sender has indexed."""
+
+
+class FeedAsk(PeerMessage, frozen=True, tag=134):
+    """List the entries of a change feed after a position."""
+
+    id: Count
+    bucket: Bucket
+    feed: Hash
+    after: Position
+    limit: Annotated[int, Meta(ge=0, le=LIST_PAGE_KEYS_MAX)]
+    """0: only where the list ends."""
+
+
+class FeedReply(PeerReply, frozen=True, tag=135):
+    partitions: Partitions = []
+    """Those of which the sender has listed every change."""
+    entries: Annotated[list[FeedEntry], Meta(max_length=LIST_PAGE_KEYS_MAX)] = []
+    end: Position = Position()
+    more: bool = False
+    building: bool = False

@@ -1,0 +1,101 @@
+"""The messages of leases, and of commands that take data."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta
+
+from quorate.base.limits import (
+    CHANGES_MAX,
+    CHANGES_WAITING_MAX,
+    RECEIPT_SPANS_MAX,
+)
+from quorate.base.ranges import (
+    Count,
+    Hash,
+    Homes,
+    StorageKey,
+)
+from quorate.dynamo.quorum.requests import Taker
+from quorate.dynamo.versions.record_types import CellName
+from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
+from quorate.node.crdt.changes import Outcomes
+from quorate.node.leases.takes import Receipt, Take
+
+
+class TurnAsk(PeerRequest, frozen=True, tag=220):
+    """Grant a turn on this key for `remaining_ms` (`node.leases.lease_table`)."""
+
+    key: StorageKey
+    kind: Annotated[int, Meta(ge=0, le=3)]
+    since_ms: Count
+    """When the command began to wait, in Unix time."""
+    until: Annotated[int, Meta(ge=0, le=2**63 - 1)]
+    """The latest HLC time that the sender's write will have."""
+    is_target: bool = False
+    """As `node.leases.lease_table.Grant.is_target`."""
+
+
+class TurnEnd(PeerMessage, frozen=True, tag=221):
+    """End the turn that the `TurnAsk` with this `number` asked for. With the id 0, it is not answered."""
+
+    id: Count
+    number: Count
+    time: Annotated[int, Meta(ge=0, le=2**63 - 1)]
+    """An HLC time after the sender's write."""
+    is_in_doubt: bool = False
+    """A taker may not know whether it has got its data (`node.leases.takes`)."""
+
+
+class TurnReply(PeerReply, frozen=True, tag=222):
+    """OK: the turn is granted, or has lasted. `NOT_READY`: it is granted, but there is no `digest`."""
+
+    time: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
+    """An HLC time after the writes of all earlier holders."""
+    digest: Hash = 0
+    needs_receipts: bool = False
+    """An earlier turn may have left a take in doubt (`node.leases.takes`)."""
+
+
+class TakeNotice(PeerMessage, frozen=True, tag=228):
+    """What the receiver's requests are about to take."""
+
+    id: Count
+    takes: Annotated[list[tuple[Taker, Outcomes]], Meta(max_length=CHANGES_WAITING_MAX)]
+    versions: Annotated[list[Take], Meta(max_length=CHANGES_WAITING_MAX)] = []
+    """One for each of `takes`."""
+    sides: Annotated[list[Homes], Meta(max_length=8)] = []
+    """The replicas that grant the sender its turns."""
+
+
+class TakeNoticeReply(PeerMessage, frozen=True, tag=229):
+    id: Count
+    noted: Annotated[list[Taker], Meta(max_length=CHANGES_WAITING_MAX)]
+    """The other requests have ended, and must take nothing."""
+
+
+Receipts = Annotated[list[Receipt], Meta(max_length=RECEIPT_SPANS_MAX)]
+
+
+class ReceiptsWrite(PeerMessage, frozen=True, tag=230):
+    """Keep these receipts (`node.leases.takes`)."""
+
+    id: Count
+    key: StorageKey
+    receipts: Receipts
+
+
+class ReceiptsAsk(PeerMessage, frozen=True, tag=231):
+    """Ask for the receipts about these names that have arrived in the last `age_ms`."""
+
+    id: Count
+    key: StorageKey
+    names: Annotated[list[CellName], Meta(max_length=CHANGES_MAX)]
+    age_ms: Count
+
+
+class ReceiptsReply(PeerReply, frozen=True, tag=232):
+    """`NOT_READY`: some receipts may be missing."""
+
+    receipts: Receipts = []

@@ -1,0 +1,73 @@
+"""The messages that list keys."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from quorate.base.ranges import (
+    BucketOrAll,
+    Count,
+    Hash,
+    KeyBegin,
+    KeyPart,
+    ListedKey,
+    Partition,
+)
+from quorate.net.messages import PeerReply, PeerRequest
+
+SCAN_KEYS_MAX: Final = 10_000
+"""Keys that one scan may ask for."""
+SCAN_PARTITIONS_MAX: Final = 64
+"""Partitions that one scan may name."""
+
+
+class ScanPosition(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Keys of `partition` with `begin` ≤ key < `end`, each a key or the smallest byte string after one. An empty `end`
+    is none."""
+
+    partition: Partition
+    begin: KeyBegin
+    end: KeyBegin = b""
+
+
+class Scan(PeerRequest, frozen=True, tag=8):
+    """List keys of a bucket, or of all (`keyspace.ALL_BUCKETS`), in these partitions, in order, at most `limit`."""
+
+    bucket: BucketOrAll
+    prefix: KeyPart
+    positions: Annotated[list[ScanPosition], Meta(max_length=SCAN_PARTITIONS_MAX)]
+    limit: Annotated[int, Meta(ge=1, le=SCAN_KEYS_MAX)]
+    now_ms: Count = 0
+    """The wall clock (Unix milliseconds) by which values have expired, which is the coordinator's; 0: the replica's."""
+    reverse: bool = False
+    """The last key first."""
+
+
+UNKNOWN_DIGEST: Final = 0
+"""Of a record in a listing that could not be read: it agrees with no other."""
+
+
+class ScannedKey(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A key that this replica holds a record of; `live` is false if it holds only tombstones and expired values. Those
+    are left out of a list, except as its end (see `dynamo.quorum.replica`)."""
+
+    key: ListedKey
+    digest: Hash
+    live: bool
+
+
+class ScannedPartition(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """`complete` is false if there may be keys after the last one listed."""
+
+    partition: Partition
+    keys: Annotated[list[ScannedKey], Meta(max_length=SCAN_KEYS_MAX)]
+    complete: bool
+
+
+class ScanReply(PeerReply, frozen=True, tag=9):
+    """Partitions in the order asked; those that were not reached within the limit are left out."""
+
+    partitions: Annotated[list[ScannedPartition], Meta(max_length=SCAN_PARTITIONS_MAX)]

@@ -1,0 +1,27 @@
+"""The messages of cross-region replication."""
+
+from __future__ import annotations
+
+from quorate.base.ranges import (
+    Body,
+    Count,
+    Small,
+    StorageKey,
+)
+from quorate.net.messages import PeerMessage, PeerRequest
+
+
+class FarWrite(PeerRequest, frozen=True, tag=61):
+    """A `Write` from another region. The receiver merges `body`, passes it on to the other replicas in its region, and
+    answers with a `WriteReply` when a write quorum there has stored it."""
+
+    key: StorageKey
+    body: Body
+    flags: Small
+    """As in `Write`."""
+
+
+class BacklogAsk(PeerMessage, frozen=True, tag=235):
+    """Could you be holding back an old attempt? If so, the `EndingsReply` is `NOT_READY`."""
+
+    id: Count

@@ -1,0 +1,30 @@
+"""The messages that look up deduplication entries."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta
+
+from quorate.base.limits import (
+    ENDINGS_ASKED_MAX,
+)
+from quorate.base.ranges import (
+    Count,
+    Hash,
+    StorageKey,
+)
+from quorate.dynamo.versions.record_types import Ending
+from quorate.net.messages import PeerMessage, PeerReply
+
+
+class EndingsAsk(PeerMessage, frozen=True, tag=233):
+    """Which writes have ended these operations (`node.retries.deduplication`)?"""
+
+    id: Count
+    key: StorageKey
+    operations: Annotated[list[Hash], Meta(max_length=ENDINGS_ASKED_MAX)]
+
+
+class EndingsReply(PeerReply, frozen=True, tag=234):
+    endings: Annotated[list[Ending], Meta(max_length=2 * ENDINGS_ASKED_MAX)] = []
