@@ -45,7 +45,7 @@ class Story:
 
     def until_well(self) -> None:
         """Until all nodes are up, connected, and know that their copies may be read."""
-        settled = lambda: self.cluster.whole() and not self.cluster.filling()  # noqa: E731
+        settled = lambda: self.cluster.whole() and not self.cluster.bootstrap()  # noqa: E731
         if not self.simulation.wait_until(settled, 120_000):
             sys.exit("the cluster did not come up")
 

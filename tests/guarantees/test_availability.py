@@ -112,9 +112,9 @@ def test_a_slow_node_that_recovers_is_used_again_and_catches_up() -> None:
         assert 5 not in detector.slow
     assert cluster.hints() == {}
     for key in LOADED_KEYS:
-        homes, _ = cluster.preference_list(key)
+        write_replicas, _ = cluster.preference_list(key)
         bodies = cluster.bodies(key)
-        assert len({bodies[home - 1] for home in homes}) == 1, "all replicas are identical (C)"
+        assert len({bodies[home - 1] for home in write_replicas}) == 1, "all replicas are identical (C)"
     assert isinstance(cluster.get(5, LOADED_KEYS[0]), GetResult)
     assert isinstance(cluster.put(5, LOADED_KEYS[0], b"w"), PutResult)
 
@@ -165,16 +165,16 @@ def messages_sent(cluster: SmallCluster, coordinator: int) -> int:
 def test_slow_replicas_and_shedding_replicas_cost_less_than_a_tenth_more_messages() -> None:
     for shedding in (False, True):
         cluster = SmallCluster(size=5)
-        homes, _ = cluster.preference_list(b"k")
-        node = cluster.nodes[homes[0]]
+        write_replicas, _ = cluster.preference_list(b"k")
+        node = cluster.nodes[write_replicas[0]]
         node.load.retries.tokens = 1.0
         if shedding:
             _shed(cluster)
         else:
-            cluster.delay_ms = {homes[1]: 60, homes[2]: 60}
-        storm(cluster, homes[0])
+            cluster.delay_ms = {write_replicas[1]: 60, write_replicas[2]: 60}
+        storm(cluster, write_replicas[0])
         assert node.ports.counters.get("writes_to_fallbacks", 0) <= 0.05 * PUTS + 1
-        assert messages_sent(cluster, homes[0]) <= 1.1 * 2 * PUTS + 2
+        assert messages_sent(cluster, write_replicas[0]) <= 1.1 * 2 * PUTS + 2
         assert node.load.in_flight == node.load.in_flight_bytes == 0
 
 
@@ -192,8 +192,8 @@ def _shed(cluster: SmallCluster) -> None:
 @pytest.mark.extended
 def test_what_a_coordinator_sheds_is_not_handed_to_all_the_others() -> None:
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(b"k")
-    for home in homes:
+    write_replicas, fallbacks = cluster.preference_list(b"k")
+    for home in write_replicas:
         cluster.nodes[home].load.in_flight_bytes = 1 << 40
     node = cluster.nodes[fallbacks[0]]
     node.load.retries.tokens = 1.0
@@ -207,13 +207,13 @@ def test_what_a_coordinator_sheds_is_not_handed_to_all_the_others() -> None:
 @pytest.mark.slow
 def test_a_full_hint_store_refuses_once_and_the_put_goes_nowhere_else() -> None:
     cluster = SmallCluster(size=5, options=NodeOptions(hints_bytes_max=10))
-    homes, fallbacks = cluster.preference_list(b"k")
-    for number in (homes[1], homes[2]):
+    write_replicas, fallbacks = cluster.preference_list(b"k")
+    for number in (write_replicas[1], write_replicas[2]):
         cluster.kill(number)
-    node = cluster.nodes[homes[0]]
+    node = cluster.nodes[write_replicas[0]]
     node.load.retries.tokens = 1.0
     cluster.sent.clear()
-    replies = storm(cluster, homes[0])
+    replies = storm(cluster, write_replicas[0])
     assert all(isinstance(reply, Failure) and reply.kind == "unknown" for reply in replies)
     hinted = sum(isinstance(message, HintedWrite) for _, _, message in cluster.sent)
     assert hinted <= 1.1 * 2 * PUTS, "one for each home, and hardly any second tries"
@@ -387,9 +387,9 @@ class Busy(MembershipCluster):
             for placement in placements:
                 for side in (placement.replicas, *placement.sides):
                     assert len(set(side)) == len(side) == 3, (number, view.version, side)
-                assert set(placement.replicas) <= set(placement.homes)
+                assert set(placement.replicas) <= set(placement.write_replicas)
                 awaited = view.ring.transition.joining if view.joint.connecting and view.ring.transition else []
-                assert sorted((*placement.homes, *placement.fallbacks, *awaited)) == sorted(view.names)
+                assert sorted((*placement.write_replicas, *placement.fallbacks, *awaited)) == sorted(view.names)
 
 
 @pytest.mark.extended

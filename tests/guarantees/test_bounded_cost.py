@@ -162,16 +162,16 @@ def test_a_record_that_cannot_be_sent_keeps_no_reader_waiting(monkeypatch: pytes
 
     monkeypatch.setattr(Wire, "send", limited)
     cluster = SmallCluster()
-    homes = cluster.preference_list(b"k")[0]
-    plant(cluster, homes[0], b"k", record_of(LARGE))
+    write_replicas = cluster.preference_list(b"k")[0]
+    plant(cluster, write_replicas[0], b"k", record_of(LARGE))
     began_ms = cluster.world.now_ms
-    failure = cluster.get(homes[1], b"k", r=3)
+    failure = cluster.get(write_replicas[1], b"k", r=3)
     assert isinstance(failure, Failure) and failure.kind == "unavailable"
     assert cluster.world.now_ms - began_ms < 100
-    read = cluster.get(homes[0], b"k", r=3)
+    read = cluster.get(write_replicas[0], b"k", r=3)
     assert isinstance(read, GetResult) and len(read.siblings) == 1
-    assert isinstance(cluster.put(homes[0], b"k", b"merged", read.context), PutResult)
-    assert cluster.values(homes[1], b"k", r=3) == [b"merged"]
+    assert isinstance(cluster.put(write_replicas[0], b"k", b"merged", read.context), PutResult)
+    assert cluster.values(write_replicas[1], b"k", r=3) == [b"merged"]
 
 
 # --- The size limit applies to clients. Repair carries whatever was once accepted. Compare riak_kv#1156.

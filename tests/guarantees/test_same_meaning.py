@@ -149,9 +149,9 @@ def test_a_pipeline_does_what_its_commands_do_one_by_one(place: str, conflicts: 
     cluster = SmallCluster(size=5)
     configure(cluster, conflicts=conflicts)
     cluster.world.run(20)
-    homes, fallbacks = cluster.preference_list(b"{k}")
-    cluster.delay_ms[homes[0]] = 4
-    client = Client(cluster, homes[1] if place == "replica" else fallbacks[0])
+    write_replicas, fallbacks = cluster.preference_list(b"{k}")
+    cluster.delay_ms[write_replicas[0]] = 4
+    client = Client(cluster, write_replicas[1] if place == "replica" else fallbacks[0])
     wrong = []
     for number, second in enumerate([*COMMANDS, LISTING]):
         outcomes = []

@@ -157,17 +157,17 @@ class Http:
         return response.status, response.read().decode()
 
 
-def test_cells_over_http(shared_cluster: Cluster, db: quorate.Client) -> None:
+def test_elements_over_http(shared_cluster: Cluster, db: quorate.Client) -> None:
     ask = Http(shared_cluster.members[2].http_address)
-    cells = "http/keys/cart/cells"
-    assert ask("GET", f"{cells}/milk")[0] == 404
-    assert ask("PUT", f"{cells}/milk", "2") == (204, "")
-    assert ask("POST", f"{cells}/milk", "3") == (200, "5")
-    assert ask("GET", f"{cells}/milk") == (200, "5")
+    elements = "http/keys/cart/cells"
+    assert ask("GET", f"{elements}/milk")[0] == 404
+    assert ask("PUT", f"{elements}/milk", "2") == (204, "")
+    assert ask("POST", f"{elements}/milk", "3") == (200, "5")
+    assert ask("GET", f"{elements}/milk") == (200, "5")
     assert ask("GET", "http/keys/cart") == (200, '{"milk":"5"}')
     assert db.bucket("http").map("cart").all() == {"milk": 5}
-    assert ask("PUT", f"{cells}/milk?type=set")[0] == 409
-    assert ask("DELETE", f"{cells}/milk") == (204, "")
+    assert ask("PUT", f"{elements}/milk?type=set")[0] == 409
+    assert ask("DELETE", f"{elements}/milk") == (204, "")
     assert ask("GET", "http/keys/cart")[0] == 404
     assert ask("PUT", "http/keys/tags/cells/new%2Fred?type=set") == (204, "")
     assert db.bucket("http").set("tags").all() == {"new/red"}
@@ -185,7 +185,7 @@ def expiries_s(db: quorate.Client, bucket: str, key: str) -> list[float]:
     return [sibling["expiry_ms"] / 1000 for replica in replicas for sibling in replica.get("siblings", [])]
 
 
-def test_cells_over_http_have_a_type_and_a_lifetime(shared_cluster: Cluster, db: quorate.Client) -> None:
+def test_elements_over_http_have_a_type_and_a_lifetime(shared_cluster: Cluster, db: quorate.Client) -> None:
     ask = Http(shared_cluster.members[1].http_address)
     bucket = db.bucket("http-lifetimes")
     keys = "http-lifetimes/keys"
@@ -231,7 +231,7 @@ def test_typed_json_over_http(shared_cluster: Cluster, db: quorate.Client) -> No
 
     def types() -> list[str]:
         replicas = db.where("http", "profile")["replicas"]
-        return [cells["type"] for replica in replicas for cells in replica.get("cells", [])[:1]]
+        return [elements["type"] for replica in replicas for elements in replica.get("cells", [])[:1]]
 
     eventually("the third replica has the hash, too", lambda: types() == ["hash"] * 3)
 

@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 from redis import Redis
 
-from quorate.base.limits import CELLS_BYTES_MAX, KIB
+from quorate.base.limits import ELEMENTS_BYTES_MAX, KIB
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster
 from tests.patience import answered
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 VALUE_BYTES = 32 * KIB
-COUNT = CELLS_BYTES_MAX * 5 // 4 // VALUE_BYTES
+COUNT = ELEMENTS_BYTES_MAX * 5 // 4 // VALUE_BYTES
 
 
 def connected(cluster: Cluster) -> Redis:
@@ -59,7 +59,7 @@ def test_they_come_back_from_a_backup_and_from_an_export(make_cluster: MakeClust
         run(cluster, "export", "b", str(tmp_path / "b.jsonl"))
         run(cluster, "bucket", "load", "imported", str(tmp_path / "b.jsonl"))
         assert contents(redis, "imported") == before
-    assert max(map(len, (tmp_path / "b.jsonl").read_bytes().splitlines())) < CELLS_BYTES_MAX // 4
+    assert max(map(len, (tmp_path / "b.jsonl").read_bytes().splitlines())) < ELEMENTS_BYTES_MAX // 4
     cluster.kill_all()
     other = make_cluster(3)
     assert json.loads(run(other, "restore", str(tmp_path / "backup"), "--json"))["keys"] == 4

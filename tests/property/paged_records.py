@@ -12,7 +12,7 @@ from quorate.node.crdt.changes import ADD, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, 
 from quorate.node.crdt.elements import HASH, SORTED_SET, score_of
 from quorate.node.crdt.missed_writes import replies_of
 from quorate.node.pages import layout
-from quorate.node.pages.incremental_write import Rehearsal
+from quorate.node.pages.incremental_write import IncrementalWrite
 from quorate.node.pages.long_writes import rehearsing
 from quorate.node.pages.merge import Merge, merging
 from quorate.node.pages.page_set import PageSet
@@ -56,16 +56,16 @@ def prepared(pages: PageSet, left: Record, right: Record, earlier: Merge | None)
 
 def rehearsed(pages: PageSet, record: Record, changes: tuple[Change, ...], event: tuple[int, int, int], rules: Rules):
     """The replies and the record, if the write is worked out in steps."""
-    rehearsal = Rehearsal(record, changes, event, rules.linear)
+    rehearsal = IncrementalWrite(record, changes, event, rules.linear)
     list(rehearsing(pages, record, rehearsal, rules, FANOUT))
     pages.rehearsal = rehearsal
     write = RecordWrite(pages, record, changes, event, rules, FANOUT)
     pages.rehearsal = None
-    return replies_of(write.cells, [changes]), write.result()
+    return replies_of(write.elements, [changes]), write.result()
 
 
 def written(pages: PageSet, record: Record, changes: tuple[Change, ...], member: int, now_ms: int, rules: Rules):
     event = (make_actor(member, 1), now_ms << LOGICAL_BITS, now_ms)
     write = RecordWrite(pages, record, changes, event, rules, FANOUT)
-    replies_of(write.cells, [changes])
+    replies_of(write.elements, [changes])
     return write.result()

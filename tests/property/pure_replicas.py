@@ -12,7 +12,7 @@ from math import inf
 
 from quorate.dynamo.versions.actor import EpochCounter, first_epoch, make_actor, remembers, unobstructed, vouches
 from quorate.dynamo.versions.dotted_version_vectors import (
-    change_lifetime,
+    change_expiry,
     context_of,
     resolve_last_write_wins,
     sync,
@@ -22,7 +22,7 @@ from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.last_write_wins import unbeaten
 from quorate.dynamo.versions.record import (
     EMPTY_CONTEXT,
-    LIFETIME_CHANGED,
+    EXPIRY_CHANGED,
     TOMBSTONE,
     VALUE,
     Actor,
@@ -47,7 +47,7 @@ class Reading:
     seen: History = NOTHING
 
 
-Lifetime = tuple[Event, int, int]
+Expiry = tuple[Event, int, int]
 """(event, how often its lifetime was changed, when it expires since then; 0: never)"""
 
 
@@ -58,11 +58,11 @@ class Disk:
     record: Record | None = None
     marker: Actor = 0
     known: History = NOTHING
-    lifetimes: frozenset[Lifetime] = frozenset()
+    lifetimes: frozenset[Expiry] = frozenset()
     """Every change of a lifetime that the store has ever heard of."""
 
 
-def _rank(lifetime: Lifetime) -> tuple[int, float]:
+def _rank(lifetime: Expiry) -> tuple[int, float]:
     """The later change counts; of two that knew nothing of each other, the one that lets the value live longer."""
     _, count, expiry_ms = lifetime
     return count, expiry_ms or inf
@@ -162,14 +162,14 @@ class PureReplicas:
         at.disk = Disk(self._settle(record), disk.marker or actor, known, disk.lifetimes)
         return event
 
-    def change_lifetime(self, at: PureStore, source: PureStore, expiry_ms: int) -> None:
+    def change_expiry(self, at: PureStore, source: PureStore, expiry_ms: int) -> None:
         """`at` changes the lifetime of what it has just read from `source`, and merges that into what it holds."""
         read = source.disk
         if read.record is None:
             return
         # A change counts at least as much as its expiry, so the longer of two concurrent lifetimes wins.
         least = (expiry_ms or NEVER_MS) * COUNTS_PER_MS
-        changed = change_lifetime(read.record, expiry_ms, BIRTH_MS, bucket_has_ttl=False)
+        changed = change_expiry(read.record, expiry_ms, BIRTH_MS, bucket_has_ttl=False)
         changes = {
             (sibling.operation - 1, max(least, 1 + max(self._changes(read, sibling.operation - 1))), expiry_ms)
             for sibling in read.record.siblings
@@ -243,7 +243,7 @@ class PureReplicas:
         for sibling in unbeaten(record.siblings):
             changes = [change for change in store.disk.lifetimes if change[0] == sibling.operation - 1]
             _, count, expiry_ms = max(changes, key=_rank, default=(0, 0, 0))
-            assert (sibling.kind // LIFETIME_CHANGED, sibling.expiry_ms) == (count, expiry_ms), "the last change counts"
+            assert (sibling.kind // EXPIRY_CHANGED, sibling.expiry_ms) == (count, expiry_ms), "the last change counts"
 
     def _settle(self, record: Record) -> Record:
         return resolve_last_write_wins(record, True) if self.last_write_wins else record

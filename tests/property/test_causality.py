@@ -46,7 +46,7 @@ def play(history: list[Step], *, last_write_wins: bool) -> tuple[PureReplicas, l
         elif what == "read":
             readings.append(replicas.read(store, other) if choice % 2 else replicas.read(store))
         elif what == "lifetime":
-            replicas.change_lifetime(store, other, choice and BIRTH_MS + choice)
+            replicas.change_expiry(store, other, choice and BIRTH_MS + choice)
         elif what == "wipe":
             store.wipe()
             disks[here] = [Disk()]

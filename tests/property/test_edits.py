@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from quorate.base.errors import PeerError
 from quorate.dynamo.versions.record import encode_record
-from quorate.dynamo.versions.record_types import Cell, Record
+from quorate.dynamo.versions.record_types import Element, Record
 from quorate.node.crdt.edits import edited, edits_between
 from quorate.node.crdt.elements import SET
 from quorate.node.crdt.messages import EDITS_MAX
@@ -18,8 +18,8 @@ ACTOR = 1 << 48
 
 
 def collection(members: int, without: int = -1) -> bytes:
-    cells = [Cell(SET + b"member%07d" % one, ACTOR, 1 + one, 5 << 16) for one in range(members) if one != without]
-    return encode_record(Record({ACTOR: 1 + members}, [], tuple(cells)))
+    elements = [Element(SET + b"member%07d" % one, ACTOR, 1 + one, 5 << 16) for one in range(members) if one != without]
+    return encode_record(Record({ACTOR: 1 + members}, [], tuple(elements)))
 
 
 @examples(30)

@@ -12,12 +12,12 @@ from quorate.dynamo.hints.store import HintStore
 from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.record import Record, Sibling, check, decode_record, encode_record
 from quorate.node.pages.replica.store import PageStore
-from quorate.node.retries.deduplication_store import EndingStore
+from quorate.node.retries.deduplication_store import DeduplicationStore
 from quorate.storage.commit_queue import CommitQueue
 from tests.sampling import examples
 from tests.unit.small_cluster import DictEngine, Ports, World
 
-homes = st.integers(1, 3)
+write_replicas = st.integers(1, 3)
 keys = st.sampled_from([b"\x00\x01\x01ba", b"\x00\x01\x01bb", b"\x00\x02\x01ba"])
 BYTES_MAX = 700
 
@@ -38,7 +38,7 @@ class HintStoreMachine(RuleBasedStateMachine):
     def open(self) -> None:
         self.commits = CommitQueue(self.engine, self.ports, lambda error: None)
         self.store = HintStore(
-            endings=EndingStore(self.engine, self.commits),
+            endings=DeduplicationStore(self.engine, self.commits),
             pages=PageStore(self.commits, self.ports, lambda event: None),
             engine=self.engine,
             commits=self.commits,
@@ -47,7 +47,7 @@ class HintStoreMachine(RuleBasedStateMachine):
             count=lambda event: None,
         )
 
-    @rule(home=homes, key=keys, actor=st.integers(1, 4), size=st.integers(0, 60))
+    @rule(home=write_replicas, key=keys, actor=st.integers(1, 4), size=st.integers(0, 60))
     def keep(self, home: int, key: bytes, actor: int, size: int) -> None:
         counter = self.counters[actor] = self.counters.get(actor, 0) + 1
         new = Record({actor: counter}, [Sibling(actor, counter, counter << 16, b"v" * size)])
@@ -60,7 +60,7 @@ class HintStoreMachine(RuleBasedStateMachine):
             return
         self.expected[home, key] = new if old is None else sync(old, new)
 
-    @rule(home=homes)
+    @rule(home=write_replicas)
     def send(self, home: int) -> None:
         self.sent = self.store.page(home, b"", 10)
         assert [pair[0] for pair in self.sent] == [hint_key(home, key) for key in sorted(self.keys_of(home))]
@@ -95,7 +95,7 @@ class HintStoreMachine(RuleBasedStateMachine):
         stored = {key[1]: value for key, value in self.engine.data.items() if key[0] == Space.HINTS}
         assert self.store.size_bytes == sum(len(key) + len(value) for key, value in stored.items()) <= BYTES_MAX
         for home in (1, 2, 3):
-            count = self.store.by_home.get(home)
+            count = self.store.by_replica.get(home)
             assert (count.hints if count else 0) == len(self.keys_of(home))
         for place, record in self.expected.items():
             hint = unpack_hint(hint_key(*place), stored[hint_key(*place)])

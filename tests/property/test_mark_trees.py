@@ -20,7 +20,7 @@ from quorate.node.crdt.elements import EXPIRY, HASH, SORTED_SET, values
 from quorate.node.crdt.missed_writes import replies_of
 from quorate.node.crdt.sorted_sets import PagedSortedSet, SortedSet
 from quorate.node.crdt.sums import DELIVERY_MS, MARKS_KEPT_MS, marks_in
-from quorate.node.crdt.writes import CellWrite
+from quorate.node.crdt.writes import ElementWrite
 from quorate.node.pages import layout
 from quorate.node.pages.mark_trees import LARGE_TREES_KEPT_MS, MANY_TREES, TREES_MAX, trees_in
 from quorate.node.pages.members import PagedMembers
@@ -51,14 +51,16 @@ def shown(pages: PageSet, record: Record, now_ms: int) -> object:
     found = got(record, 0, now_ms)
     if found.collection is None:
         return [one.value for one in found.siblings]
-    cells = found.collection.cells
+    elements = found.collection.elements
     if found.collection.is_paged:
         paged = PagedMembers(pages, found.collection)
-        cells = tuple(paged.each())
-        assert values(cells) == [values(paged.named(name))[0] for name in sorted({cell.name for cell in cells})]
-        if cells[0].name[:1] == SORTED_SET:
-            assert PagedSortedSet(paged).by_rank(0, 99) == SortedSet(cells).ranked
-    return values(cells)
+        elements = tuple(paged.each())
+        assert values(elements) == [
+            values(paged.named(name))[0] for name in sorted({element.name for element in elements})
+        ]
+        if elements[0].name[:1] == SORTED_SET:
+            assert PagedSortedSet(paged).by_rank(0, 99) == SortedSet(elements).ranked
+    return values(elements)
 
 
 class Copies:
@@ -73,10 +75,10 @@ class Copies:
         rules, before = Rules(apart_since_ms=1), self.paged[at]
         event = (make_actor(at + 1, 1), (self.now_ms << LOGICAL_BITS) + next(self._ticks), self.now_ms)
         model, write = (
-            CellWrite(self.plain[at], *event, rules),
+            ElementWrite(self.plain[at], *event, rules),
             RecordWrite(self.pages, before, changes, event, rules, FANOUT),
         )
-        assert repr(replies_of(write.cells, [changes])) == repr(replies_of(model, [changes]))
+        assert repr(replies_of(write.elements, [changes])) == repr(replies_of(model, [changes]))
         self.plain[at], self.paged[at] = model.result(), write.result()
         if len(changes) > 8:
             self.paged[at] = rehearsed(self.pages, before, changes, event, rules)[1]
@@ -134,8 +136,8 @@ def test_trees_stay_while_a_replica_is_away_and_no_merge_brings_dropped_ones_bac
     pages, late_ms = PageSet(), MARKS_KEPT_MS + 10
     deleted = written(pages, counted(pages, Record({}, []), 1), DELETE, 2, 2, Rules())
     assign = changes_of(HASH, "assign", [0], 1)
-    assert trees_in(written(pages, deleted, assign, 2, LARGE_TREES_KEPT_MS + 10, Rules()).cells)
-    assert trees_in(written(pages, deleted, assign, 2, late_ms, Rules(apart_since_ms=1)).cells)
+    assert trees_in(written(pages, deleted, assign, 2, LARGE_TREES_KEPT_MS + 10, Rules()).elements)
+    assert trees_in(written(pages, deleted, assign, 2, late_ms, Rules(apart_since_ms=1)).elements)
     dropped = written(pages, deleted, assign, 2, late_ms, Rules())
     assert not layout.is_paged(dropped)
     assert synced(pages, deleted, dropped) is dropped
@@ -153,12 +155,12 @@ def test_the_trees_of_a_key_are_bounded_and_no_marks_crowd_its_record():
     pages, record = PageSet(), Record({}, [])
     for number in range(TREES_MAX):
         record = written(pages, counted(pages, record, 2 * number + 1), DELETE, 2, 2 * number + 2, Rules())
-    assert len(trees_in(record.cells)) == TREES_MAX and not marks_in(record.cells)
+    assert len(trees_in(record.elements)) == TREES_MAX and not marks_in(record.elements)
     full = counted(pages, record, 1_000)
     for changes in (DELETE, (Change(ASSIGN, EXPIRY, 5_000),)):
         with pytest.raises(CallerError):
             written(pages, full, changes, 2, 1_001, Rules())
     removed = written(pages, full, changes_of(HASH, "remove", list(range(8)), 0), 2, 1_001, Rules())
-    assert not marks_in(removed.cells)
+    assert not marks_in(removed.elements)
     assert shown(pages, synced(pages, removed, counted(pages, full, 1_002, range(1))), 1_003) == [(b"0", b"5")]
-    assert len(trees_in(written(pages, full, DELETE, 2, 2 * DELIVERY_MS, Rules()).cells)) == MANY_TREES // 2 + 1
+    assert len(trees_in(written(pages, full, DELETE, 2, 2 * DELIVERY_MS, Rules()).elements)) == MANY_TREES // 2 + 1

@@ -15,7 +15,7 @@ from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.crdt.changes import ADD, ADDED, ASSIGN, CLEAR, IF_ABSENT, REMOVE, Change
 from quorate.node.crdt.elements import COUNTER, HASH
 from tests.sampling import first_of
-from tests.unit.cell_changes import TIMEOUT_MS, held
+from tests.unit.element_changes import TIMEOUT_MS, held
 from tests.unit.small_cluster import SmallCluster
 
 FIELDS = (b"a", b"b")

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import key_hash, storage_key
 from quorate.base.steps import finished
-from quorate.dynamo.quorum.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL
+from quorate.dynamo.quorum.messages import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.quorum.second_round import told
 from quorate.dynamo.versions.actor import make_actor
@@ -25,7 +25,7 @@ from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.dynamo.versions.write_rules import Rules
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt.changes import Change
-from quorate.node.crdt.merge import unseen_cells
+from quorate.node.crdt.merge import unseen_elements
 from quorate.node.crdt.missed_writes import replies_of
 from quorate.node.crdt.sums import marks_in
 from quorate.node.pages import layout
@@ -62,7 +62,7 @@ class Key:
     def written(self, record: Record, writer: int, changes: tuple[Change, ...]) -> Record:
         pages, time = self.storage.pages.of(self.key), self.storage.new_versions.time_after(0)
         write = RecordWrite(pages, record, changes, (self.actors[writer], time, time >> LOGICAL_BITS), Rules(), FANOUT)
-        replies_of(write.cells, [changes])
+        replies_of(write.elements, [changes])
         result = write.result()
         self.storage.pages.commit(pages, result)
         return result
@@ -96,11 +96,11 @@ class Key:
         assert self._shown(self.plain(record), before) == self._shown(expected, before)
         if layout.is_paged(record):  # Also the order by score and the summaries are those of these members.
             pages = self.storage.pages.of(self.key)
-            assert layout.split(pages, record.cells, 0)[1] == layout.split(pages, expected.cells, FANOUT)[1]
+            assert layout.split(pages, record.elements, 0)[1] == layout.split(pages, expected.elements, FANOUT)[1]
         assert (made[0].siblings, made[2:]) == (model[0].siblings, model[2:])
         context, exact = made[0].context.clock, model[0].context.clock
         assert descends(exact, {actor: counter for actor, counter in context.items() if actor in before.clock})
-        assert unseen_cells(expected.cells, context) == unseen_cells(expected.cells, exact)
+        assert unseen_elements(expected.elements, context) == unseen_elements(expected.elements, exact)
         assert [covers(context, *one.dot) for one in record.siblings] == [
             covers(exact, *one.dot) for one in expected.siblings
         ]
@@ -108,7 +108,7 @@ class Key:
     def _shown(self, record: Record, before: Record) -> tuple[object, ...]:
         clock = [record.clock[actor] for actor in before.clock]
         siblings = [(one.value, one.kind, one.operation) for one in record.siblings]
-        return clock, len(record.clock), siblings, unseen_cells(record.cells, {}), set(marks_in(record.cells))
+        return clock, len(record.clock), siblings, unseen_elements(record.elements, {}), set(marks_in(record.elements))
 
 
 @examples(20)
@@ -133,8 +133,8 @@ def test_a_contested_put(history: list, missed: int, arrived: int, meanwhile: st
     store, request = key.storage.pages, PutRequest(b"b", b"k", b"value")
     sent = decode_record(key.put(key.versions[missed % (len(key.versions) - 1)], request)[1])
     merged = store.synced(key.key, key.versions[-1], sent)
-    rival = Record(merged.clock, [*sent.siblings, *decode_record(key.put(sent, request)[1]).siblings], merged.cells)
-    for flags, held in ((FLAG_REPLACES_ALL | FLAG_KEEPS_CELLS, rival), (FLAG_REPLACES_ALL, merged)):
+    rival = Record(merged.clock, [*sent.siblings, *decode_record(key.put(sent, request)[1]).siblings], merged.elements)
+    for flags, held in ((FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS, rival), (FLAG_REPLACES_ALL, merged)):
         found, model = [told(flags, sent, one, b"", False, Record({}, [])) for one in (held, key.plain(held))]
         if found is None:
             assert model is None

@@ -1,4 +1,4 @@
-"""Paged collections against unpaged ones: the same writes and merges must give the same cells, replies and reads."""
+"""Paged collections against unpaged ones: the same writes and merges must give the same elements, replies and reads."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from msgspec.structs import replace
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record import Cell, Record, decode_record, encode_record
+from quorate.dynamo.versions.record import Element, Record, decode_record, encode_record
 from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS, Rules
 from quorate.node.crdt.changes import ASSIGN, Change
 from quorate.node.crdt.elements import EXPIRY, HASH, SORTED_SET, score_of
 from quorate.node.crdt.missed_writes import replies_of
 from quorate.node.crdt.sorted_sets import PagedSortedSet, Place, SortedSet
-from quorate.node.crdt.writes import CellWrite
+from quorate.node.crdt.writes import ElementWrite
 from quorate.node.pages import layout, tree
 from quorate.node.pages.adoption import BUILDERS, Adoption
-from quorate.node.pages.incremental_write import Rehearsal
+from quorate.node.pages.incremental_write import IncrementalWrite
 from quorate.node.pages.long_edits import LongEdit
 from quorate.node.pages.long_writes import adapts, rehearsing
 from quorate.node.pages.members import Members, PagedMembers
@@ -158,14 +158,14 @@ def assert_reads_alike(pages: PageSet, paged: Record, plain: Record, now_ms: int
         assert found.collection == expected.collection
         return
     assert expected.collection is not None
-    cells = expected.collection.cells
-    shown, model = PagedMembers(pages, found.collection), Members(cells)
-    assert (tuple(shown.each()), len(shown)) == (cells, len(model))
-    names = [cells[0].name[:1] + b"%d" % member for member in range(8)]
+    elements = expected.collection.elements
+    shown, model = PagedMembers(pages, found.collection), Members(elements)
+    assert (tuple(shown.each()), len(shown)) == (elements, len(model))
+    names = [elements[0].name[:1] + b"%d" % member for member in range(8)]
     assert shown.all_named(names) == model.all_named(names)
     assert shown.between(names[1], names[5], 3, reverse=True) == model.between(names[1], names[5], 3, reverse=True)
-    if cells[0].name[:1] == SORTED_SET:
-        ranked, ranked_model = PagedSortedSet(shown), SortedSet(cells)
+    if elements[0].name[:1] == SORTED_SET:
+        ranked, ranked_model = PagedSortedSet(shown), SortedSet(elements)
         assert repr(ranked.by_rank(0, 99)) == repr(ranked_model.ranked)
         assert ranked.rank(b"5") == ranked_model.rank(b"5")
         for place in (Place(0.0, False), Place(-0.0, True), Place(-1.0, True)):
@@ -175,11 +175,13 @@ def assert_reads_alike(pages: PageSet, paged: Record, plain: Record, now_ms: int
 def adopted(pages: PageSet, record: Record, kind: bytes, event: tuple[int, int, int], rules: Rules) -> Record:
     builder = make_actor(BUILDERS, event[0] >> 48)
     counter = record.clock.get(builder, 0) + 64
-    cells = tuple(Cell(kind + b"%d" % member, builder, counter, event[1] - 1, score_of(member)) for member in range(9))
-    changes = Adoption(layout.built(pages, cells, FANOUT), counter).changes()
+    elements = tuple(
+        Element(kind + b"%d" % member, builder, counter, event[1] - 1, score_of(member)) for member in range(9)
+    )
+    changes = Adoption(layout.built(pages, elements, FANOUT), counter).changes()
     write = RecordWrite(pages, record, changes, event, rules, FANOUT)
-    write.cells.apply(changes)
-    assert layout.unpaged(pages, write.result()).cells[-9:] == cells
+    write.elements.apply(changes)
+    assert layout.unpaged(pages, write.result()).elements[-9:] == elements
     return write.result()
 
 
@@ -187,7 +189,7 @@ def adopted(pages: PageSet, record: Record, kind: bytes, event: tuple[int, int, 
 @pytest.mark.usefixtures("marks_in_the_record")
 @examples(40)
 @given(steps, st.sampled_from([0, 3_000]), st.booleans())
-def test_writes_and_merges_of_pages_equal_those_of_cells(history: list[tuple], ttl_ms: int, apart: bool):
+def test_writes_and_merges_of_pages_equal_those_of_elements(history: list[tuple], ttl_ms: int, apart: bool):
     pages, now_ms, ticks = PageSet(), 1_000_000, count()
     plain, paged = [Record({}, [])] * 3, [Record({}, [])] * 3
     rules = Rules(ttl_ms, apart_since_ms=int(apart))
@@ -209,11 +211,11 @@ def test_writes_and_merges_of_pages_equal_those_of_cells(history: list[tuple], t
             changes = argument if step == "write" else (Change(ASSIGN, EXPIRY, argument and now_ms + argument),)
             event = (make_actor(at + 1, 1), (now_ms << LOGICAL_BITS) + next(ticks), now_ms)
             model, write = (
-                CellWrite(plain[at], *event, rules),
+                ElementWrite(plain[at], *event, rules),
                 RecordWrite(pages, paged[at], changes, event, rules, FANOUT),
             )
             replies = repr(replies_of(model, [changes]))
-            assert repr(replies_of(write.cells, [changes])) == replies
+            assert repr(replies_of(write.elements, [changes])) == replies
             before, plain[at], paged[at] = paged[at], model.result(), write.result()
             if len(changes) > 8:
                 in_steps, paged[at] = rehearsed(pages, before, changes, event, rules)
@@ -231,9 +233,9 @@ def test_a_selection_that_follows_its_source_equals_a_new_one(history: list[tupl
         edit = LongEdit(pages, None, FANOUT)
         for now_ms, (at, changes) in enumerate(history, 1):
             record = written(pages, record, changes, at + 1, now_ms, Rules())
-            if layout.is_paged(record) and (source is None or source.name == record.cells[-1].name):
-                assert not any(selecting(pages, record.cells[-1], selection, source, edit))
-                source = record.cells[-1]
+            if layout.is_paged(record) and (source is None or source.name == record.elements[-1].name):
+                assert not any(selecting(pages, record.elements[-1], selection, source, edit))
+                source = record.elements[-1]
                 assert edit.top == selected(pages, source, selection)
 
 
@@ -242,7 +244,7 @@ def test_a_selection_that_follows_its_source_equals_a_new_one(history: list[tupl
 def test_a_rehearsal_merges_with_a_write_that_arrived_meanwhile(first: tuple, long: tuple, other: tuple):
     pages, rules = PageSet(), Rules()
     base = written(pages, Record({}, []), first, 1, 1, rules)
-    rehearsal = Rehearsal(base, long, (make_actor(1, 1), 3 << LOGICAL_BITS, 3), False)
+    rehearsal = IncrementalWrite(base, long, (make_actor(1, 1), 3 << LOGICAL_BITS, 3), False)
     list(rehearsing(pages, base, rehearsal, rules, FANOUT))
     if (result := rehearsal.result) is not None:
         assert not adapts(pages, rehearsal, written(pages, base, long, 1, 2, rules), rules, FANOUT)  # It has the dot.
@@ -252,15 +254,15 @@ def test_a_rehearsal_merges_with_a_write_that_arrived_meanwhile(first: tuple, lo
 
 
 @pytest.mark.parametrize(("apart_since_ms", "generations"), [(1, 9), (0, 6)])
-def test_pages_keep_the_same_expired_generations_as_cells(apart_since_ms: int, generations: int):
+def test_pages_keep_the_same_expired_generations_as_elements(apart_since_ms: int, generations: int):
     """Those of the last ten seconds stay, and during a partition also the oldest."""
     pages, paged, plain = PageSet(), Record({}, []), Record({}, [])
     rules = Rules(1_000, apart_since_ms=apart_since_ms)
     for number in range(1, 16):
         now_ms = number * 2_100
         changes = tuple(Change(ASSIGN, HASH + b"%d" % (member * 16 + number), b"") for member in range(50))
-        model = CellWrite(plain, make_actor(1, 1), now_ms << LOGICAL_BITS, now_ms, rules)
+        model = ElementWrite(plain, make_actor(1, 1), now_ms << LOGICAL_BITS, now_ms, rules)
         model.apply(changes)
         paged, plain = written(pages, paged, changes, 1, now_ms, rules), model.result()
         assert layout.unpaged(pages, paged) == plain
-    assert len(plain.cells) // 50 == generations
+    assert len(plain.elements) // 50 == generations

@@ -91,15 +91,15 @@ def sides_of(metadata: ClusterMetadata, bucket: bytes) -> list[Sides]:
         placed = [view.of(partition, quorum.scheme) for view in views]
         seen = {(frozenset(one.replicas), *map(frozenset, one.sides)) for one in placed}
         assert len(seen) == 1, "all regions ask the same replicas"
-        assert len({one.keepers[0] for one in placed}) == 1, "one member collects tombstones"
+        assert len({one.all_replicas[0] for one in placed}) == 1, "one member collects tombstones"
         replicas = len(placed[0].replicas)
         assert read.r + majority(replicas) > replicas, "a read meets every write"
         assert not read.regions & TOGETHER or read.r <= replicas
-        assert not any(set(one.copies) & set(one.homes) for one in placed), "copies do not vote"
+        assert not any(set(one.copies) & set(one.write_replicas) for one in placed), "copies do not vote"
         result.append(list(seen.pop()))
     named = metadata.buckets.properties(bucket).region_names
     if ring.transition is None and set(named) & set(regions_of(ring)):
-        assert {ring.member(number).region for number in views[0].of(0, quorum.scheme).keepers} <= set(named)
+        assert {ring.member(number).region for number in views[0].of(0, quorum.scheme).all_replicas} <= set(named)
     return result
 
 

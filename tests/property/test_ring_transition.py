@@ -318,8 +318,8 @@ def test_placements_of_every_stage(seed: int) -> None:
                 placed = placements.of(partition, n)
                 replicas = [lists.of(partition, n).replicas for lists in by_hand]
                 assert placed.replicas == replicas[sides.index(read)] and placed.replicas
-                assert set(placed.homes) == {number for side in replicas for number in side}
-                assert sorted([*placed.homes, *placed.fallbacks]) == sorted(hosts)
+                assert set(placed.write_replicas) == {number for side in replicas for number in side}
+                assert sorted([*placed.write_replicas, *placed.fallbacks]) == sorted(hosts)
                 assert placed.changing == (len({frozenset(side) for side in replicas}) > 1)
                 assert placed.sides == (tuple(replicas) if placed.changing else (placed.replicas,))
                 for side, members in zip(replicas, [made.members for made in sides], strict=True):
@@ -358,7 +358,7 @@ def test_plans_tell_the_truth(seed: int) -> None:
     begun = begin(ring, plan.id, plan.after, plan.stopped)
     placements = JointPlacements(begun)
     placed = [placements.of(partition, 3) for partition in range(16)]
-    assert plan.copied[3] == sum(len(one.homes) - len(one.sides[0]) for one in placed)
+    assert plan.copied[3] == sum(len(one.write_replicas) - len(one.sides[0]) for one in placed)
     for share in plan.shares:
         assert share.owned_before == ring.owners.count(share.number)
         assert share.owned_after == owners.count(share.number)

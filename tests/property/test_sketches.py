@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from quorate.dynamo.versions.record_types import Cell
+from quorate.dynamo.versions.record_types import Element
 from quorate.node.crdt.elements import HYPERLOGLOG
 from quorate.node.crdt.hyperloglog import registers_of
 from quorate.node.crdt.sketches import Sketch, sketch_in
@@ -18,7 +18,7 @@ def test_a_reset_leaves_the_later_elements(seed: int) -> None:
     events = [[b"%d" % rng.randrange(30_000) for _ in range(rng.choice((0, 1, 5, 2_000)))] for _ in range(40)]
     sketch = Sketch(registers_of(events[0]), 1, 0, 0)
     for time, elements in enumerate(events[1:], 1):
-        sketch = sketch_in(Cell(HYPERLOGLOG, 1, 1, 0, sketch.raised(registers_of(elements), 2 * time).encoded()))
+        sketch = sketch_in(Element(HYPERLOGLOG, 1, 1, 0, sketch.raised(registers_of(elements), 2 * time).encoded()))
     assert sketch.thinned_bytes
     for seen in rng.sample(range(len(events)), 4):
         rest = sketch.shortened(2 * rng.randint(0, seen)).after_reset(2 * seen)

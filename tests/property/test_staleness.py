@@ -127,7 +127,7 @@ def test_trials_come_to_what_brute_force_counts(others: int) -> None:
     links = [Link(one_of(*away), one_of(*back), one_of(*read), one_of(1.0)) for away, back, read in latencies]
     trials = Trials(one_of(*commits), [links], random.Random(1).random)
     trials.run(TRIALS)
-    found = {(cell["r"], cell["w"]): cell for cell in configurations(trials, 1, 1)}
+    found = {(element["r"], element["w"]): element for element in configurations(trials, 1, 1)}
     assert found.keys() == truth.keys()
     n = others + 1
     for pair, shares in truth.items():
@@ -156,14 +156,14 @@ def test_replicas_that_are_alike_and_answer_alike_are_seen_alike() -> None:
     three = one_of(3.0)
     trials = Trials(one_of(0.0), [[Link(three, three, three, three)] * 4], random.Random(3).random)
     trials.run(50)
-    found = {(cell["r"], cell["w"]): cell for cell in configurations(trials, 1, 2)}
+    found = {(element["r"], element["w"]): element for element in configurations(trials, 1, 2)}
     at = {after: place for place, after in enumerate(TIMES_MS)}
     assert found[1, 1]["fresh_elsewhere"][at[2.0]] == 0.0
     assert found[1, 1]["fresh_elsewhere"][at[5.0]] == 1.0
     assert found[2, 1]["fresh_elsewhere"][0] == found[1, 2]["fresh_elsewhere"][0] == 1.0
     assert [found[1, w]["write_wait_ms"]["p99"] for w in (1, 2, 5)] == pytest.approx([0.0, 6.0, 6.0], abs=0.6)
     assert [found[r, 1]["read_wait_ms"]["p999"] for r in (1, 2, 5)] == pytest.approx([0.0, 6.0, 6.0], abs=0.6)
-    assert [pair for pair, cell in found.items() if cell["current"]] == [(1, 2)]
+    assert [pair for pair, element in found.items() if element["current"]] == [(1, 2)]
 
 
 @given(st.integers(1, 6), st.integers(0, 1 << 32))
@@ -175,7 +175,7 @@ def test_shares_never_fall_with_time_r_or_w(n: int, seed: int) -> None:
 
     trials = Trials(one_of(0.1, 3.0), [[link() for _ in range(n - 1)] for _ in range(2)], rng.random)
     trials.run(200)
-    fresh = {(cell["r"], cell["w"]): cell["fresh"] for cell in configurations(trials, 1, 1)}
+    fresh = {(element["r"], element["w"]): element["fresh"] for element in configurations(trials, 1, 1)}
     for (r, w), shares in fresh.items():
         assert shares == sorted(shares)
         for smaller in ((r - 1, w), (r, w - 1)):
@@ -252,7 +252,7 @@ def test_a_peer_that_little_is_known_of_is_taken_to_be_like_the_others() -> None
 def test_without_reads_nothing_is_said_of_waiting_for_them() -> None:
     trials = Trials(one_of(0.0), [[Link(one_of(5.0), one_of(5.0))] * 2], random.Random(1).random)
     trials.run(100)
-    found = {(cell["r"], cell["w"]): cell for cell in configurations(trials, 1, 1)}
+    found = {(element["r"], element["w"]): element for element in configurations(trials, 1, 1)}
     assert found[1, 1]["read_wait_ms"] == {"p50": 0.0, "p99": 0.0, "p999": 0.0}
     assert found[2, 1]["read_wait_ms"] is None
     assert found[2, 1]["fresh_elsewhere"][0] == pytest.approx(0.5, abs=0.2), "a question is taken to arrive at once"

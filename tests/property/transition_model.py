@@ -184,8 +184,8 @@ class Model:
         self.served: list[JointPlacement] = [
             made.of(partition, terms.scheme) for made, terms in zip(self.placements, self.terms, strict=True)
         ]
-        self.nodes = tuple(sorted({number for placed in self.served for number in placed.homes}))
-        self.homes = [mask(placed.homes) for placed in self.served]
+        self.nodes = tuple(sorted({number for placed in self.served for number in placed.write_replicas}))
+        self.write_replicas = [mask(placed.write_replicas) for placed in self.served]
         self.read = [mask(self._readers(placed)) for placed in self.served]
         self.sides = [self._sides(version) for version in range(len(rings))]
         self.began = [ring.transition.began if ring.transition else 0 for ring in rings]
@@ -245,7 +245,7 @@ class Model:
         return all((side & accepted).bit_count() >= w for side, w in self.sides[version])
 
     def _readers(self, placed: JointPlacement) -> list[int]:
-        return list(placed.homes if self.mistakes.read_either else placed.replicas)
+        return list(placed.write_replicas if self.mistakes.read_either else placed.replicas)
 
     def _sides(self, version: int) -> list[tuple[int, int]]:
         """(a side, how many of it must acknowledge) for each that counts."""
@@ -262,7 +262,7 @@ class Model:
         if self.began[version] != self.began[versions[node]]:
             compared[node] = 0
         versions[node] = version
-        keeps = mask(self.served[version].sides[-1]) if self.mistakes.early_drop else self.homes[version]
+        keeps = mask(self.served[version].sides[-1]) if self.mistakes.early_drop else self.write_replicas[version]
         writes = state.writes
         if not keeps >> node & 1:
             writes = tuple((at, accepted, held & ~(1 << node)) for at, accepted, held in writes)
@@ -303,7 +303,7 @@ class Model:
     def _deliver(self, state: State, write: int, node: int) -> State | None:
         version, accepted, held = state.writes[write]
         bit = 1 << node
-        if version > state.decided or accepted & bit or not self.homes[version] & bit:
+        if version > state.decided or accepted & bit or not self.write_replicas[version] & bit:
             return None
         if state.versions[node] > version and not self.mistakes.unfenced:
             return None

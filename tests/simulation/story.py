@@ -30,7 +30,7 @@ class Story:
 
     def until_filled(self) -> None:
         """Until every node knows that its copies can be read."""
-        assert self.simulation.wait_until(lambda: not self.cluster.filling(), 20_000)
+        assert self.simulation.wait_until(lambda: not self.cluster.bootstrap(), 20_000)
 
     def passes(self, milliseconds: float) -> None:
         self.simulation.advance(milliseconds)

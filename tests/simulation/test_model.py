@@ -479,7 +479,7 @@ def test_a_change_from_none_is_explained_although_the_wide_search_gives_up(count
 
 @pytest.mark.parametrize(("written_ms", "now_ms", "stays"), [(5, 20, False), (5, 11, True), (10, 20, True)])
 def test_the_search_forgets_a_key_only_if_all_of_it_has_surely_expired(written_ms, now_ms, stays) -> None:
-    lifetime = facts.Lifetime(facts.LONG_AGO, facts.Moment(10, 12), True, facts.COMMANDED, 0)
+    lifetime = facts.Expiry(facts.LONG_AGO, facts.Moment(10, 12), True, facts.COMMANDED, 0)
     permanent = facts.Fact(2, "twin", facts.STRING, "", "text", "", facts.LONG_AGO)
     expiring = {
         facts.Fact(0, "key", facts.LIFETIME, "", lifetime, "", facts.LONG_AGO),

@@ -49,7 +49,7 @@ class Cluster(Story):
         (answer,) = answers
         assert isinstance(answer, Admin) and answer.document["ready"], answer
         self.told = answer.document
-        self.cells = {(cell["r"], cell["w"]): cell for cell in self.told["configurations"]}
+        self.elements = {(element["r"], element["w"]): element for element in self.told["configurations"]}
 
     def store(self, number: int) -> Any:
         return self.cluster.machines[number].node
@@ -62,7 +62,7 @@ class Cluster(Story):
         self.store(1).put(PutRequest(BUCKET, key, b"value", w=w), answered)
 
     def predicted(self, r: int, w: int, after_ms: float) -> float:
-        share: float = self.cells[r, w]["fresh_elsewhere"][self.told["times_ms"].index(after_ms)]
+        share: float = self.elements[r, w]["fresh_elsewhere"][self.told["times_ms"].index(after_ms)]
         return share
 
     def observed(self, r: int, w: int, after_ms: float) -> float:
@@ -123,7 +123,7 @@ def test_the_prediction_holds_for_larger_quorums_that_do_not_overlap(
 @pytest.mark.parametrize(("r", "w"), [(2, 2), (1, 3), (3, 1)])
 @pytest.mark.slow
 def test_quorums_that_overlap_miss_nothing(alike: Cluster, r: int, w: int) -> None:
-    assert alike.cells[r, w]["certain"]
+    assert alike.elements[r, w]["certain"]
     assert alike.observed(r, w, 0.0) == 1.0
 
 
@@ -145,6 +145,6 @@ def test_waits_are_those_of_the_requests(alike: Cluster, w: int) -> None:
         began_us = loop.now_us
         alike.begin_put(b"waits %d %d" % (w, number), w, lambda b=began_us: waits.append((loop.now_us - b) / 1000))
         alike.passes(SPACING_MS)
-    told, waits = alike.cells[1, w]["write_wait_ms"], sorted(waits)
+    told, waits = alike.elements[1, w]["write_wait_ms"], sorted(waits)
     assert told["p50"] == pytest.approx(waits[OBSERVED // 2], rel=0.2)
     assert told["p99"] == pytest.approx(waits[OBSERVED * 99 // 100], rel=0.4)

@@ -89,6 +89,6 @@ def test_keys_are_whole_and_usable_within_two_seconds_whenever_the_coordinator_d
             assert second.value in ([[count + 2] * 3] if first.ok else [[count + 1] * 3, [count + 2] * 3]), callbacks
             count = second.value[0]
             cluster.start(1)
-            simulation.wait(lambda: cluster.whole() and not cluster.filling(), "the coordinator does not return")
+            simulation.wait(lambda: cluster.whole() and not cluster.bootstrap(), "the coordinator does not return")
         simulation.wait(lambda: not leftovers(cluster), "intents or marks stay")
     assert {"before the commit", "after the commit", "with only marks left"} <= set(steps)

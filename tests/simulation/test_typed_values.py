@@ -7,15 +7,23 @@ import pytest
 from quorate.base.keyspace import storage_key
 from quorate.node.crdt.changes import ADD, ASSIGN, REMOVE, Change
 from quorate.node.crdt.elements import COUNTER, HASH, SET
-from quorate.node.crdt.writes import CellWrite
-from quorate_testing.sim.cell_client import BUCKET_CELLS, CellHistory, CellReadEntry, CellWriteEntry, check_cells
+from quorate.node.crdt.writes import ElementWrite
+from quorate_testing.sim.element_client import (
+    BUCKET_ELEMENTS,
+    ElementHistory,
+    ElementReadEntry,
+    ElementWriteEntry,
+    check_elements,
+)
 from quorate_testing.sim.history import History
 from quorate_testing.sim.options import SimOptions
 from quorate_testing.sim.replay import replay_command
 from quorate_testing.sim.run import run
 from tests.simulation.tiers import tiers
 
-KEYS = {kind: storage_key(0, BUCKET_CELLS, key) for kind, key in ((COUNTER, b"count"), (HASH, b"hash"), (SET, b"set"))}
+KEYS = {
+    kind: storage_key(0, BUCKET_ELEMENTS, key) for kind, key in ((COUNTER, b"count"), (HASH, b"hash"), (SET, b"set"))
+}
 
 
 @pytest.mark.parametrize("seed", tiers(range(8), extended=1))
@@ -38,21 +46,21 @@ class Past:
 
     def __init__(self, kind: bytes) -> None:
         self.key = KEYS[kind]
-        self.cells = CellHistory()
-        self.write = CellWrite(None, 1 << 48, 1, 1)
+        self.elements = ElementHistory()
+        self.write = ElementWrite(None, 1 << 48, 1, 1)
 
     def has(self, change: Change, began: int, ended: int | None, stored: bool = True) -> Past:
         """`change` took that long, or nobody knows what became of it (None)."""
-        entry = CellWriteEntry(self.key, 0, change, began)
+        entry = ElementWriteEntry(self.key, 0, change, began)
         if ended is not None:
             entry.ended_us, entry.acknowledged = ended, True
-        self.cells.by_key.setdefault(self.key, []).append(entry)
+        self.elements.by_key.setdefault(self.key, []).append(entry)
         if stored:
             self.write.apply((change,))
         return self
 
     def violations(self, strict: bool = True) -> list[str]:
-        found = check_cells(self.cells, {self.key: self.write.result()}, strict, History())
+        found = check_elements(self.elements, {self.key: self.write.result()}, strict, History())
         assert {violation.check for violation in found} <= {"cells"}
         return [violation.message.removeprefix(f"{self.key!r} ") for violation in found]
 
@@ -83,14 +91,14 @@ def test_fields_have_the_value_that_was_written_last() -> None:
     assert Past(HASH).has(first, 1, 2).has(second, 3, 4).violations() == []
     late = Past(HASH).has(first, 1, 2).has(second, 3, 4, stored=False)
     assert late.violations() == ["has b'1' in b'hm1', which was overwritten, in the end"]
-    late.cells.by_key[late.key].pop(0)
+    late.elements.by_key[late.key].pop(0)
     assert late.violations() == ["has b'1' in b'hm1', which was never written, in the end"]
 
 
 def test_reads_are_judged_until_something_was_lost() -> None:
     past = Past(COUNTER).has(Change(ADD, COUNTER, 1), 1, 2)
-    past.cells.reads.append(CellReadEntry(past.key, 3, 4, 0, {}, {}))
+    past.elements.reads.append(ElementReadEntry(past.key, 3, 4, 0, {}, {}))
     assert past.violations() == ["has 0 increments of client 0, and there were 1 to 1, read from 3 to 4 µs"]
     assert past.violations(strict=False) == []
     finals = {past.key: past.write.result()}
-    assert check_cells(past.cells, finals, True, History(losses_us=[4])) == []
+    assert check_elements(past.elements, finals, True, History(losses_us=[4])) == []

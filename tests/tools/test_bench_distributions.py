@@ -39,12 +39,12 @@ def assert_drawn_from(expected: list[float], counts: Counter[int], draws: int) -
     """Chi-square, five standard deviations above its mean at most; rare outcomes are counted together."""
     assert set(counts) <= set(range(len(expected)))
     common = [outcome for outcome, share in enumerate(expected) if share * draws >= 10]
-    cells = [(expected[outcome] * draws, counts[outcome]) for outcome in common]
-    rest = draws - sum(mean for mean, _ in cells)
+    elements = [(expected[outcome] * draws, counts[outcome]) for outcome in common]
+    rest = draws - sum(mean for mean, _ in elements)
     if rest >= 10:
-        cells.append((rest, draws - sum(count for _, count in cells)))
-    freedom = len(cells) - 1
-    assert sum((count - mean) ** 2 / mean for mean, count in cells) < freedom + 5 * sqrt(2 * freedom)
+        elements.append((rest, draws - sum(count for _, count in elements)))
+    freedom = len(elements) - 1
+    assert sum((count - mean) ** 2 / mean for mean, count in elements) < freedom + 5 * sqrt(2 * freedom)
 
 
 def test_uniform() -> None:

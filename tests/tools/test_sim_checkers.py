@@ -181,24 +181,29 @@ class TestQuorumReads:
 
 
 class TestNotFound:
-    def judge(self, homes: int, r: int, clock: VersionVector | None = None, **losses: list[int]) -> list[str]:
-        """One write, which `homes` replicas held at its acknowledgement, and a read that found nothing."""
+    def judge(self, write_replicas: int, r: int, clock: VersionVector | None = None, **losses: list[int]) -> list[str]:
+        """One write, which `write_replicas` replicas held at its acknowledgement, and a read that found nothing."""
         entry = write(b"one", number=1, acked={A: 1})
-        entry.acks[0].homes = homes
+        entry.acks[0].write_replicas = write_replicas
         entry.strict = False
         history = History([entry], [ReadEntry(KEY, r, 30, 35, clock or {}, [], strict=False)], **losses)
         return checks(check_not_found(history, observer_of(FIRST).acked_dots, 3, 2))
 
     def test_one_of_those_that_were_asked_must_have_known(self) -> None:
-        assert self.judge(homes=2, r=2) == self.judge(homes=3, r=1) == ["N"]
-        assert self.judge(homes=1, r=2) == self.judge(homes=2, r=1) == self.judge(homes=0, r=3) == []
-        assert self.judge(homes=2, r=2, clock={A: 1}) == [], "it knew the value, and what has deleted it"
+        assert self.judge(write_replicas=2, r=2) == self.judge(write_replicas=3, r=1) == ["N"]
+        assert (
+            self.judge(write_replicas=1, r=2)
+            == self.judge(write_replicas=2, r=1)
+            == self.judge(write_replicas=0, r=3)
+            == []
+        )
+        assert self.judge(write_replicas=2, r=2, clock={A: 1}) == [], "it knew the value, and what has deleted it"
 
     def test_losses_that_the_promise_allows(self) -> None:
-        assert self.judge(homes=2, r=2, losses_us=[20]) == []
-        assert self.judge(homes=2, r=2, losses_us=[20], wipes_us=[20]) == ["N"], "the new disk is filled first"
-        assert self.judge(homes=1, r=3, losses_us=[20], wipes_us=[20]) == []
-        assert self.judge(homes=2, r=2, losses_us=[3, 40]) == ["N"], "before and after"
+        assert self.judge(write_replicas=2, r=2, losses_us=[20]) == []
+        assert self.judge(write_replicas=2, r=2, losses_us=[20], wipes_us=[20]) == ["N"], "the new disk is filled first"
+        assert self.judge(write_replicas=1, r=3, losses_us=[20], wipes_us=[20]) == []
+        assert self.judge(write_replicas=2, r=2, losses_us=[3, 40]) == ["N"], "before and after"
 
 
 class TestFailedNeverAppears:
@@ -269,7 +274,7 @@ class Disks:
     def __init__(self, synced: bool) -> None:
         loop = VirtualLoop()
         self.disks = {number: Disk(loop, Streams(1).stream("disk", number)) for number in (1, 2, 3, 4)}
-        self.copies = Copies(self.disks, read=three, keepers=three, staying=three, synced=synced)
+        self.copies = Copies(self.disks, read=three, all_replicas=three, staying=three, synced=synced)
 
     def store(self, member: int, found: Record) -> None:
         body = encode_record(found)

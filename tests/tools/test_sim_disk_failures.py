@@ -131,7 +131,7 @@ class Bench:
         for number in self.cluster.machines:
             self.cluster.start(number)
         assert self.simulation.wait_until(self.cluster.whole, 10_000)
-        assert self.simulation.wait_until(lambda: not self.cluster.filling(), 20_000)
+        assert self.simulation.wait_until(lambda: not self.cluster.bootstrap(), 20_000)
 
     def put(self, number: int) -> PutResult | Failure:
         node = self.cluster.machines[number].node
@@ -144,7 +144,7 @@ class Bench:
 
     def reason(self, number: int) -> str:
         node = self.cluster.machines[number].node
-        return "" if node is None else node.fence.reason
+        return "" if node is None else node.read_only_mode.reason
 
 
 def test_a_node_is_fenced_by_its_disk_until_it_is_restarted() -> None:

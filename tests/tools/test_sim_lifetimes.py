@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from quorate.dynamo.versions.record import LIFETIME_CHANGED, Record, Sibling
+from quorate.dynamo.versions.record import EXPIRY_CHANGED, Record, Sibling
 from quorate.dynamo.versions.version_vectors import BLOCK
 from quorate_testing.sim.checkers import check_nothing_written_again
 from quorate_testing.sim.history import History, LifetimeEntry
@@ -20,7 +20,7 @@ def history(expiry_ms: int, change: int) -> History:
 
 def changed_to(value: Sibling, expiry_ms: int) -> Sibling:
     """The value after one more change of its lifetime."""
-    return replace(value, kind=value.kind + LIFETIME_CHANGED, expiry_ms=expiry_ms)
+    return replace(value, kind=value.kind + EXPIRY_CHANGED, expiry_ms=expiry_ms)
 
 
 def test_a_change_stands_as_long_as_its_value() -> None:

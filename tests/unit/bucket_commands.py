@@ -28,7 +28,7 @@ def delete(cluster: MembershipCluster, *buckets: bytes, node: int = 1) -> None:
 
 
 def step(cluster: MembershipCluster, name: Any, staged: int = 0, bucket: bytes = b"b") -> Any:
-    return cluster.call(partial(cluster.nodes[1].change_bucket_generation, bucket, name, staged))
+    return cluster.call(partial(cluster.nodes[1].change_bucket_epoch, bucket, name, staged))
 
 
 def write(cluster: MembershipCluster, bucket: bytes, key: bytes, value: bytes, node: int = 1, **more: Any) -> Any:

@@ -44,7 +44,7 @@ def gone(cluster: SmallCluster, key: bytes = b"k") -> bool:
 def lose_hints(cluster: SmallCluster, number: int) -> None:
     """Nothing that this node keeps for others is left."""
     hints = cluster.nodes[number].storage.hints
-    for home in list(hints.by_home):
+    for home in list(hints.by_replica):
         for stored_key, stored in hints.page(home, b"", 1_000_000):
             hints.remove_if_unchanged(stored_key, stored)
     cluster.nodes[number].storage.commits.flush()

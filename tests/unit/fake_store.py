@@ -18,21 +18,21 @@ from quorate.base.limits import CLOCK_SKEW_MAX_MS, GRACE_DEFAULT_MS
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketTable
 from quorate.dynamo.ring.ring import Member, Ring
-from quorate.dynamo.versions.dotted_version_vectors import change_lifetime, context_of, live_siblings, update
+from quorate.dynamo.versions.dotted_version_vectors import change_expiry, context_of, live_siblings, update
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Context, Record
 from quorate.node.crdt.changes import IF_PRESENT, IF_UNCHANGED
-from quorate.node.crdt.writes import CellWrite
+from quorate.node.crdt.writes import ElementWrite
 from quorate.node.indexes.queries import IndexesDocument
 from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.node.restore.merged_backups import Source
 from quorate.node.store import (
     NO_REMEDY,
     Admin,
+    ExpiryRequest,
+    ExpiryResult,
     HistoryBounds,
     KeysPage,
     KeysRequest,
-    LifetimeRequest,
-    LifetimeResult,
     MembershipChange,
     Remedy,
     RestoredRecord,
@@ -216,7 +216,7 @@ class FakeTransactions:
     def attend(self, request: PutRequest, reply: Any, has_left: Any) -> tuple[PutRequest, Any]:
         return request, reply
 
-    def bucket_generation(self, bucket: bytes) -> int:
+    def bucket_epoch(self, bucket: bytes) -> int:
         return 0
 
     def builder(self) -> None:
@@ -260,7 +260,7 @@ class FakeStore:
     def put(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None:
         self._answer(request, reply, lambda: self._put(request))
 
-    def change_lifetime(self, request: LifetimeRequest, reply: Callable[[LifetimeResult | Failure], None]) -> None:
+    def change_expiry(self, request: ExpiryRequest, reply: Callable[[ExpiryResult | Failure], None]) -> None:
         self._answer(request, reply, lambda: self._change_lifetime(request))
 
     def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None:
@@ -273,11 +273,11 @@ class FakeStore:
         now_ms = self.clock.wall_ms()
         return got(record, 0, now_ms)
 
-    def _change_cells(self, request: PutRequest) -> PutResult | Failure:
+    def _change_elements(self, request: PutRequest) -> PutResult | Failure:
         name, now_ms = (request.bucket, request.key), self.clock.wall_ms()
         record = self.data.records.get(name)
         self.data.time = max(self.data.time + 1, now_ms << 16, context_of(record).time + 1)
-        write = CellWrite(record, ACTOR, self.data.time, now_ms)
+        write = ElementWrite(record, ACTOR, self.data.time, now_ms)
         try:
             outcomes = write.apply(request.changes)
         except WrongType as error:
@@ -299,7 +299,7 @@ class FakeStore:
             if not met:
                 return PutResult(before.context, len(before.siblings), (), False, before)
         if request.changes:
-            return self._change_cells(request)
+            return self._change_elements(request)
         name = (request.bucket, request.key)
         record = self.data.records.get(name)
         context = context_of(record) if request.context is None else request.context
@@ -321,14 +321,14 @@ class FakeStore:
         self.data.records[name] = record
         return PutResult(context_of(record), len(record.siblings))
 
-    def _change_lifetime(self, request: LifetimeRequest) -> LifetimeResult:
+    def _change_lifetime(self, request: ExpiryRequest) -> ExpiryResult:
         name = (request.bucket, request.key)
         record = self.data.records.get(name)
         if record is None:
-            return LifetimeResult([])
+            return ExpiryResult([])
         now_ms = self.clock.wall_ms()
-        self.data.records[name] = change_lifetime(record, request.expiry_ms, now_ms, bucket_has_ttl=False)
-        return LifetimeResult(live_siblings(record, now_ms))
+        self.data.records[name] = change_expiry(record, request.expiry_ms, now_ms, bucket_has_ttl=False)
+        return ExpiryResult(live_siblings(record, now_ms))
 
     def _keys(self, request: KeysRequest) -> KeysPage:
         bound, prefix = bytes.fromhex(request.cursor), request.prefix
@@ -381,7 +381,7 @@ class FakeStore:
     def flush_buckets(self, buckets: Sequence[bytes], reply: Callable[[Any], None]) -> None:
         self.delete_buckets(buckets, reply)
 
-    def bucket_generation(self, bucket: bytes) -> int:
+    def bucket_epoch(self, bucket: bytes) -> int:
         return 0
 
     def delete_buckets(
@@ -389,7 +389,7 @@ class FakeStore:
     ) -> None:
         reply(NOT_FAKED)
 
-    def change_bucket_generation(
+    def change_bucket_epoch(
         self, bucket: bytes, step: str, staged: int, reply: Callable[[Any], None], force: bool = False
     ) -> None:
         self.delete_buckets([bucket], reply)

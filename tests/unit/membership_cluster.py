@@ -160,8 +160,10 @@ class MembershipCluster(SmallCluster):
             assert differing(self.nodes[number], digests_in(self.engines[number])) == []
         for key in {key for keys in held.values() for key in keys}:
             partition, bucket, _ = split_storage_key(key)
-            homes = self.nodes[self.running()[0]].view.bucket(bucket).placements[partition].homes
-            assert all(key in held[home] for home in homes if home in held), f"{key!r} is at all of {homes}"
+            write_replicas = self.nodes[self.running()[0]].view.bucket(bucket).placements[partition].write_replicas
+            assert all(key in held[home] for home in write_replicas if home in held), (
+                f"{key!r} is at all of {write_replicas}"
+            )
 
     def held(self, number: int) -> list[bytes]:
         self.nodes[number].storage.commits.flush()

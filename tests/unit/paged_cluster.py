@@ -43,7 +43,7 @@ def held_fields(cluster: SmallCluster, node: int) -> int:
     leaves = 0
     pages = cluster.nodes[node].pages(b"b", b"k")
     record = store.records.previous(pages.key)[0]
-    waiting = [] if record is None else [record.cells[-1].value.root]
+    waiting = [] if record is None else [record.elements[-1].value.root]
     while waiting:
         page = waiting.pop()
         assert store.pages.encoded(pages.key, page) is not None

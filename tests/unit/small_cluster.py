@@ -360,9 +360,9 @@ class SmallCluster:
         """Holder → home → how many hints."""
         found = {}
         for number, node in self.nodes.items():
-            by_home = node.storage.hints.by_home
-            if by_home:
-                found[number] = {home: count.hints for home, count in sorted(by_home.items())}
+            by_replica = node.storage.hints.by_replica
+            if by_replica:
+                found[number] = {home: count.hints for home, count in sorted(by_replica.items())}
         return found
 
     def counter(self, event: str) -> int:

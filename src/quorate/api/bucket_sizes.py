@@ -35,5 +35,5 @@ async def _page(store: ClusterAdmin, account: Account, request: SizesRequest) ->
             return page
         if page.buckets:
             last = page.buckets[-1].name
-            return replace(page, cursor=stored_bucket(last, store.bucket_generation(last)).hex())
+            return replace(page, cursor=stored_bucket(last, store.bucket_epoch(last)).hex())
         request = replace(request, cursor=page.cursor)

@@ -40,16 +40,16 @@ _COLON: Final = 0x3A
 _OPENING_BRACE: Final = 0x7B
 _DELETE: Final = 0x7F
 BUCKET_SUFFIX_BYTES: Final = 9
-"""A zero byte, which no name contains, and the id of a bucket generation."""
+"""A zero byte, which no name contains, and the id of a bucket epoch."""
 _KEY_HASH_MASK: Final = 0xFFFF_FFFF
 _crc: Final = crc_hqx
 _hash: Final = xxh3_64_intdigest
 """Names that compiled code need not look up each time."""
 
 
-def stored_bucket(name: bytes, bucket_generation: int) -> bytes:
-    """What stands for a bucket generation in storage keys and in requests between nodes."""
-    return name + bucket_generation.to_bytes(BUCKET_SUFFIX_BYTES, "big") if bucket_generation else name
+def stored_bucket(name: bytes, bucket_epoch: int) -> bytes:
+    """What stands for a bucket epoch in storage keys and in requests between nodes."""
+    return name + bucket_epoch.to_bytes(BUCKET_SUFFIX_BYTES, "big") if bucket_epoch else name
 
 
 def _has_suffix(stored: bytes) -> bool:
@@ -61,12 +61,12 @@ def bucket_name(stored: bytes) -> bytes:
     return stored[:-BUCKET_SUFFIX_BYTES] if _has_suffix(stored) else stored
 
 
-def bucket_generation_of(stored: bytes) -> int:
+def bucket_epoch_of(stored: bytes) -> int:
     return int.from_bytes(stored[-BUCKET_SUFFIX_BYTES:], "big") if _has_suffix(stored) else 0
 
 
 def bucket_prefixes(partition: int, name: bytes) -> list[bytes]:
-    """What the storage keys of a bucket begin with, in order: in bucket generation 0, and in all later ones."""
+    """What the storage keys of a bucket begin with, in order: in bucket epoch 0, and in all later ones."""
     return [storage_key(partition, name, b""), storage_key(partition, stored_bucket(name, 1), b"")[:-8]]
 
 
@@ -82,7 +82,7 @@ def split_name(name: bytes) -> tuple[bytes, bytes]:
 
 
 def canonical_name(bucket: bytes, key: bytes) -> bytes:
-    """The RESP name of (bucket, key): the inverse of `split_name`. All bucket generations have the same names."""
+    """The RESP name of (bucket, key): the inverse of `split_name`. All bucket epochs have the same names."""
     bucket = bucket_name(bucket)
     if bucket != DEFAULT_BUCKET:
         return bucket + b":" + key
@@ -161,22 +161,22 @@ def is_storage_key(stored: bytes, partitions: int) -> bool:
 
 def key_hash(stored: bytes) -> int:
     """32 bits that stand for the bucket and key of a storage key, never 0: a context carries them, so that the context
-    of another key is recognised. The bits above them come from the bucket generation."""
+    of another key is recognised. The bits above them come from the bucket epoch."""
     end = 3 + stored[2] if len(stored) > 2 else 0
     if not 3 + BUCKET_SUFFIX_BYTES < end <= len(stored) or stored[end - BUCKET_SUFFIX_BYTES]:
         return _hash(stored[2:]) & _KEY_HASH_MASK or 1
     _, bucket, key = split_storage_key(stored)
     plain: int = _hash(storage_key(0, bucket_name(bucket), key)[2:]) & _KEY_HASH_MASK or 1
-    return (bucket_generation_of(bucket) & _KEY_HASH_MASK) << 32 | plain
+    return (bucket_epoch_of(bucket) & _KEY_HASH_MASK) << 32 | plain
 
 
 def is_same_key(one: int, other: int) -> bool:
-    """True if two results of `key_hash` are of one key, in any bucket generations."""
+    """True if two results of `key_hash` are of one key, in any bucket epochs."""
     return one & _KEY_HASH_MASK == other & _KEY_HASH_MASK
 
 
-def is_same_bucket_generation(one: int, other: int) -> bool:
-    """True if two results of `key_hash` for one key are of one bucket generation."""
+def is_same_bucket_epoch(one: int, other: int) -> bool:
+    """True if two results of `key_hash` for one key are of one bucket epoch."""
     return one >> 32 == other >> 32
 
 

@@ -22,12 +22,12 @@ VALUE_BYTES_CEILING: Final = 16 * MIB
 RECORD_BYTES_MAX: Final = 20 * MIB
 """Of all siblings of a key together. A client's put that makes a record grow beyond this is refused; merges never are,
 so nodes that were apart may make a larger one together."""
-CELL_NAME_BYTES_MAX: Final = 64 * KIB
+ELEMENT_NAME_BYTES_MAX: Final = 64 * KIB
 """Of a hash's field or a set's member."""
-CELLS_MAX: Final = 100_000
+ELEMENTS_MAX: Final = 100_000
 """Of one write, and of a collection without pages. A client's write that makes one grow beyond this, or beyond
-`CELLS_BYTES_MAX`, is refused; merges never are."""
-CELLS_BYTES_MAX: Final = 8 * MIB
+`ELEMENTS_BYTES_MAX`, is refused; merges never are."""
+ELEMENTS_BYTES_MAX: Final = 8 * MIB
 MEMBERS_PAGED_MAX: Final = 4_000_000
 BYTES_PAGED_MAX: Final = 2_048 * MIB
 """The same for a collection with pages (`core.pages`)."""
@@ -63,18 +63,19 @@ CONTESTS_MAX: Final = 16
 """Passes over large collections that a replica runs at the same time for its replies to contested puts."""
 PAGED_KEYS_NOTED_MAX: Final = 16_384
 """Keys for which a node counts the bytes of pages that it writes."""
-CHANGES_MAX: Final = CELLS_MAX + 2
-"""Cells that one write changes. The largest collection can be copied, with its lifetime, to a key that held another."""
+CHANGES_MAX: Final = ELEMENTS_MAX + 2
+"""Elements that one write changes. The largest collection can be copied, with its lifetime, to a key that held
+another."""
 CHANGES_PER_TURN_MAX: Final = 256
 """A write with more is worked out in steps, between which other requests run."""
 CHANGES_PER_MS_MIN: Final = 2
 """Such a write has more time than other requests: enough for this rate."""
 RANKED_MEMBERS_MIN: Final = 100
 """Of a sorted set whose order by score is remembered after a read."""
-RANKED_MEMBERS_MAX: Final = 2 * CELLS_MAX
-"""Of all of them together: some 70 MiB, with their cells."""
+RANKED_MEMBERS_MAX: Final = 2 * ELEMENTS_MAX
+"""Of all of them together: some 70 MiB, with their elements."""
 CHANGES_WAITING_MAX: Final = 1_024
-"""Writes of cells of one key that wait for the one under way; above this they are refused."""
+"""Writes of elements of one key that wait for the one under way; above this they are refused."""
 CONTENT_TYPE_BYTES_MAX: Final = 127
 CONTEXT_TOKEN_BYTES_MAX: Final = 8 * KIB
 CONTEXT_ENTRIES_MAX: Final = 330
@@ -84,7 +85,7 @@ SIBLINGS_MAX: Final = 100
 EXPIRED_STRINGS_MAX: Final = SIBLINGS_MAX // 3
 """That a key keeps for late extensions. Each has an actor of its own, and takes the place of a concurrent value."""
 EXPIRED_STRINGS_BYTES_MAX: Final = RECORD_BYTES_MAX * 7 // 8
-"""Of those strings and the new value. The rest is for cells and concurrent values."""
+"""Of those strings and the new value. The rest is for elements and concurrent values."""
 EXPIRED_SUMS_MAX: Final = 4_096
 EXPIRED_SKETCHES_MAX: Final = 400
 """The same for a counter and a HyperLogLog. They have no pages, so every command on the key decodes them all."""
@@ -109,7 +110,7 @@ ENDINGS_CHUNK_ROWS: Final = 512
 ARRIVALS_MAX: Final = 4_096
 """For how many newly merged values a replica remembers its earlier clock, at least (`node.crdt.arrivals`)."""
 OPEN_PUT_WAITS_MAX: Final = 2
-"""How often a write of cells waits for racing puts before it is applied (`node.crdt.open_puts`)."""
+"""How often a write of elements waits for racing puts before it is applied (`node.crdt.open_puts`)."""
 REGISTER_OPERATIONS_MAX: Final = 64
 """How many of its last writes a key of a `conflicts=none` bucket recognises when they are repeated."""
 
@@ -155,7 +156,7 @@ COMMIT_MS_MAX: Final = 30_000
 """A transaction whose intents took longer than this does not commit. Tombstones stay much longer."""
 COMMIT_MARK_KEPT_MS: Final = 20_000
 """How long other nodes leave a commit mark to its coordinator, which may need it to learn the outcome."""
-COMMIT_MARKS_MAX: Final = 1_024
+COMMIT_RECORDS_MAX: Final = 1_024
 """Of one key."""
 COMMIT_NAMES_BYTES_MAX: Final = 4 * MIB
 """The names of the keys that one transaction writes. Its mark lists them."""
@@ -369,7 +370,7 @@ HINTS_IN_FLIGHT_MAX: Final = 64
 have hints for each node of this one, and clients there must not wait for them."""
 
 # Between regions.
-FAR_COPIES_BYTES_MAX: Final = 64 * MIB
+CROSS_REGION_BYTES_MAX: Final = 64 * MIB
 """Of writes on their way to other regions; what is above becomes hints at once."""
 
 # Anti-entropy.

@@ -54,7 +54,7 @@ def _decimal_total(numbers: Sequence[int | float | Decimal]) -> Decimal:
 
 
 def amount_of(number: Number) -> int | float:
-    """As a cell holds it (`ranges.Amount`)."""
+    """As an element holds it (`ranges.Amount`)."""
     return number if isinstance(number, int) and -COUNT_MAX - 1 <= number <= COUNT_MAX else float(number)
 
 

@@ -52,7 +52,7 @@ WaitMs = Annotated[int, Meta(ge=0, le=REQUEST_TIMEOUT_MAX_MS)]
 Number = Annotated[int, Meta(ge=1, le=NUMBER_MAX)]
 """Of a member."""
 Numbers = Annotated[list[Number], Meta(max_length=NUMBER_MAX)]
-Homes = Annotated[list[Number], Meta(max_length=2 * REPLICAS_MAX)]
+ReplicaNumbers = Annotated[list[Number], Meta(max_length=2 * REPLICAS_MAX)]
 """Of one key, on both sides of a plan."""
 Partition = Annotated[int, Meta(ge=0, lt=SLOTS)]
 Partitions = Annotated[list[Partition], Meta(max_length=SLOTS)]

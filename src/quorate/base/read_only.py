@@ -21,10 +21,10 @@ class Cause(IntEnum):
     DISK_BEHIND = 4
     """The engine has too much to flush or merge."""
     NEARLY_FULL = 5
-    """It sets only `Fence.no_growth`."""
+    """It sets only `ReadOnlyMode.no_growth`."""
 
 
-class Fence:
+class ReadOnlyMode:
     """One node's."""
 
     __slots__ = ("_reasons", "broken", "no_growth", "reason")
@@ -38,7 +38,7 @@ class Fence:
         self.no_growth = ""
         """Why this node coordinates no write that adds data: `reason`, or else that the disk is nearly full."""
 
-    def put_up(self, cause: Cause, reason: str) -> bool:
+    def enter(self, cause: Cause, reason: str) -> bool:
         """Fence the node. False: it was fenced for that already, and the first reason stands."""
         if cause in self._reasons:
             return False

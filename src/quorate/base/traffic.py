@@ -64,10 +64,10 @@ class Traffic:
         self._random = self._random * 48_271 % 2_147_483_647
         self.countdown = 1 + self._random % (2 * self._distance - 1)
 
-    def note_write(self, partition: int, bucket: bytes, key: bytes, size_bytes: int, changes_cells: bool) -> None:
+    def note_write(self, partition: int, bucket: bytes, key: bytes, size_bytes: int, changes_elements: bool) -> None:
         """Remember a large write, or a change of a collection. Small changes cannot take all the room."""
         is_large = size_bytes >= LARGE_PUT_BYTES
-        if (is_large or changes_cells) and len(self.grown) < (2 * GROWN_MAX if is_large else GROWN_MAX):
+        if (is_large or changes_elements) and len(self.grown) < (2 * GROWN_MAX if is_large else GROWN_MAX):
             self.grown[(partition, bucket, key)] = size_bytes
 
     def end_period(self, now_ms: float) -> None:

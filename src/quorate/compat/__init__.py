@@ -2,7 +2,7 @@
 
     levels     the feature levels at which no node runs any more
     format_1   records, rings and stores of the first release
-    cells      lifetimes of collections and counters of the second release
+    elements      lifetimes of collections and counters of the second release
     rings      the migration of a ring from a lower level to `FEATURE_LEVEL_MIN`
     backups    what a backup of a lower level says about transactions
     startup    the migration of a data directory, when a node starts on it

@@ -89,7 +89,7 @@ def _untraced(metadata: ClusterMetadata) -> tuple[dict[bytes, int], int]:
         return {}, 0
     tables = [table for table in (metadata.buckets, metadata.former) if table is not None]
     names = [name for table in tables for name, one in table.all_properties().items() if one.serialised]
-    generations = metadata.bucket_generations
+    generations = metadata.bucket_epochs
     buckets = sorted(stored_bucket(name, id) for name in names for id in generations.entry(name).kept())
     if DEFAULTS in names or len(set(buckets)) > TRACED_BUCKETS_MAX:
         return {}, metadata.ring.version + 1

@@ -20,7 +20,7 @@ from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session
 from quorate.dynamo.quorum.requests import Collection, GetResult
-from quorate.dynamo.versions.record_types import Cell, Cells, CellValue, VersionVector
+from quorate.dynamo.versions.record_types import Element, Elements, ElementValue, VersionVector
 from quorate.node.crdt.elements import assigned_again
 from quorate.node.pages import layout, tree
 from quorate.node.pages.adoption import Adoption, Builder
@@ -51,7 +51,7 @@ def builder_to_copy(session: Session, found: GetResult) -> Builder | None:
     """The same for a copy of what a get has `found`."""
     if found.collection is None or not found.collection.is_paged:
         return None
-    paged = layout.paged_in(found.collection.cells[0])
+    paged = layout.paged_in(found.collection.elements[0])
     return builder_for(session, paged.count, paged.size_bytes)
 
 
@@ -70,15 +70,15 @@ class _Build:
     def clear(self) -> None:
         self.edit = LongEdit(self._tree.pages, None, self._fanout)
 
-    def _cells(self, members: Iterable[tuple[bytes, CellValue]]) -> layout.Named:
+    def _elements(self, members: Iterable[tuple[bytes, ElementValue]]) -> layout.Named:
         actor, counter, time = self._tree.event
-        return {name: (Cell(name, actor, counter, time, value),) for name, value in members}
+        return {name: (Element(name, actor, counter, time, value),) for name, value in members}
 
-    def adding(self, members: Iterable[tuple[bytes, CellValue]]) -> Iterator[None]:
+    def adding(self, members: Iterable[tuple[bytes, ElementValue]]) -> Iterator[None]:
         """The steps that add new names."""
-        yield from self.edit.change({}, self._cells(members))
+        yield from self.edit.change({}, self._elements(members))
 
-    def adding_without_order(self, members: Iterable[tuple[bytes, CellValue]]) -> Iterator[None]:
+    def adding_without_order(self, members: Iterable[tuple[bytes, ElementValue]]) -> Iterator[None]:
         for _ in self.adding(members):
             self.edit.backlog.clear()
             yield
@@ -87,10 +87,10 @@ class _Build:
         self.edit.edit_order({row[0]: row for row in rows})
         yield
 
-    def replacing(self, names: list[bytes], members: Iterable[tuple[bytes, CellValue]]) -> Iterator[None]:
+    def replacing(self, names: list[bytes], members: Iterable[tuple[bytes, ElementValue]]) -> Iterator[None]:
         """The steps that remove `names`, and add `members`."""
         before = {} if self.edit.top is None else layout.named(self._tree.pages, self.edit.top, names)
-        yield from self.edit.change(before, self._cells(members))
+        yield from self.edit.change(before, self._elements(members))
 
     async def do(self, work: Iterator[None]) -> None:
         """Other requests run after each step."""
@@ -123,7 +123,7 @@ async def of_members(
     builder: Builder,
     key: Key,
     kind: bytes,
-    members: list[tuple[bytes, CellValue]],
+    members: list[tuple[bytes, ElementValue]],
     read: GetResult | None = None,
 ) -> Adoption:
     """A tree for `key` with these different members. The list may be emptied.
@@ -174,15 +174,15 @@ class Copy:
         if self._build is None:
             self._build = _Build(self._session, builder, self._target, await _target(session, self._target))
         own = session.store.pages(*self._source)  # A transaction may have made some of the pages.
-        roots = own.roots or layout.roots_of(collection.cells)
+        roots = own.roots or layout.roots_of(collection.elements)
         self._pages.made.update(own.made)
         self._pages.roots, self._roots = [*self._roots, *roots], roots
-        old = self._copied if self._kind == collection.cells[0].name else None
+        old = self._copied if self._kind == collection.elements[0].name else None
         new, self._copied = PagedMembers(self._pages, collection), None
         await self._read(builder, lambda: new.shown)
         count = await (self._all(builder, new) if old is None else self._differences(builder, old, new))
         await self._build.complete()
-        self._copied, self._kind = new, collection.cells[0].name
+        self._copied, self._kind = new, collection.elements[0].name
         return count
 
     def adoption(self, seen: VersionVector | None = None) -> Adoption:
@@ -190,13 +190,13 @@ class Copy:
         assert self._build is not None, "it was updated"
         return self._build.adoption(seen)
 
-    async def cells(self, builder: Builder, begin: int, end: int) -> Cells:
+    async def elements(self, builder: Builder, begin: int, end: int) -> Elements:
         """Some members of the version that `update` has copied."""
         assert self._copied is not None, "it was updated"
         return await self._read(builder, partial(self._copied.slice, begin, end))
 
     def step(self) -> int:
-        """How many members `cells` should read at a time."""
+        """How many members `elements` should read at a time."""
         assert self._copied is not None, "it was updated"
         return min(_MEMBERS_PER_STEP // 2, self._copied.chunk_members())
 
@@ -217,8 +217,8 @@ class Copy:
         assert build is not None
         build.clear()
         for begin in range(0, len(new), step):
-            cells = await self._read(builder, partial(new.slice, begin, begin + step))
-            await build.do(build.adding_without_order(assigned_again(cells)))
+            elements = await self._read(builder, partial(new.slice, begin, begin + step))
+            await build.do(build.adding_without_order(assigned_again(elements)))
 
         def by_score(begin: int) -> list[Row]:
             return list(tree.between(self._pages, new.shown.order, begin, begin + step))
@@ -237,7 +237,7 @@ class Copy:
 
         while pairs := await self._read(builder, read):
             names = [row[0] for one, other in pairs if (row := one or other)]
-            cells = tuple([cell for _, row in pairs if row for cell in layout.cells_in(row)])
-            await build.do(build.replacing(names, assigned_again(cells)))
+            elements = tuple([element for _, row in pairs if row for element in layout.elements_in(row)])
+            await build.do(build.replacing(names, assigned_again(elements)))
             count, after = count + len(names), names[-1]
         return count

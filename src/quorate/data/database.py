@@ -37,7 +37,7 @@ class Database:
         self.value_bytes_max = value_bytes_max
         self.sorted_sets = RecentSortedSets(limits.RANKED_MEMBERS_MIN, limits.RANKED_MEMBERS_MAX)
         self.taken: dict[Key, frozenset[bytes]] = {}
-        """Key → the cells that pops are removing from it now."""
+        """Key → the elements that pops are removing from it now."""
         self.locks = KeyLocks()
         self.long_steps = LongSteps(clock, scheduler)
         self.lines = Lines(store, scheduler)

@@ -14,11 +14,11 @@ from quorate.data.keys import Key
 from quorate.data.lifetimes import string_put
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically, atomically_if_possible
-from quorate.data.types import cells, generic
+from quorate.data.types import elements, generic
 from quorate.data.types.streams.stored import ID_MAX, Stream, id_text, parse_id
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.record import Context
-from quorate.dynamo.versions.record_types import CellValue, VersionVector
+from quorate.dynamo.versions.record_types import ElementValue, VersionVector
 from quorate.node.crdt.changes import (
     ASSIGN,
     IF_ABSENT,
@@ -40,7 +40,7 @@ from quorate.node.pages.members import Members
 class Row(NamedTuple):
     name: bytes
     """A field, a member, the index of a list's element, or the id of a stream's entry."""
-    value: CellValue | list[bytes]
+    value: ElementValue | list[bytes]
 
 
 class Contents(NamedTuple):
@@ -55,11 +55,11 @@ async def contents(session: Session, key: Key, found: GetResult, after: bytes | 
     """The members that follow the row named `after`, of the collection that a get has `found`."""
     if found.collection is None:
         return Contents(len(found.siblings), [])
-    kind = found.collection.cells[0].name[:1]
+    kind = found.collection.elements[0].name[:1]
 
     def reader(members: Members) -> Contents:
         if kind == HYPERLOGLOG:
-            registers = value_of(members.cells)
+            registers = value_of(members.elements)
             assert isinstance(registers, bytes)
             return Contents(estimate(registers), [])
         count = min(limit, members.chunk_members())
@@ -106,7 +106,7 @@ async def save_string(session: Session, key: Key, value: bytes, content_type: st
     elif seen is None:
         return await generic.create(session, request)
     elif session.coordinates_edits(key):
-        request = replace(request, keeps_lifetime=True)
+        request = replace(request, keeps_expiry=True)
     return (await session.put(request)).done
 
 
@@ -127,7 +127,7 @@ async def _is_met(write: Operation[object]) -> bool:
     return True
 
 
-def text_of(value: CellValue) -> bytes | None:
+def text_of(value: ElementValue) -> bytes | None:
     """A member's value as a person sees it."""
     if isinstance(value, int | float):
         return repr(value).removesuffix(".0").encode()
@@ -162,7 +162,7 @@ async def set_member(
 
     False: the key is not as expected, or the member has another value than a reader has `seen`.
     """
-    stored: CellValue = value
+    stored: ElementValue = value
     if kind == SORTED_SET:
         try:
             score = float(value or b"")
@@ -172,11 +172,11 @@ async def set_member(
             raise CallerError("a score is a number, such as 1 or -0.5")
         stored = score_of(score)
     if seen is not None:
-        found = await cells.look(session, key, kind, lambda members: members.named(kind + name), before_write=True)
+        found = await elements.look(session, key, kind, lambda members: members.named(kind + name), before_write=True)
         if not found or text_of(value_of(found)) != seen:
             return False
         if session.coordinates_edits(key):
-            read = dict(sorted([cell.dot for cell in found]))
+            read = dict(sorted([element.dot for element in found]))
             return await _put_if_unchanged(session, key, kind + name, read, (Change(ASSIGN, kind + name, stored),))
     return await _change_if(session, key, exists, Change(ASSIGN, kind + name, stored))
 
@@ -189,11 +189,11 @@ async def add_element(session: Session, key: Key, element: bytes, exists: bool |
 async def _change_if(session: Session, key: Key, exists: bool | None, change: Change) -> bool:
     """The key's coordinator checks `exists` in the write. Those of all releases can."""
     if exists is None or session.workspace is not None:
-        await cells.change(session, key, [change])
+        await elements.change(session, key, [change])
         return True
     if exists:
-        return (await cells.change(session, key, [replace(change, conditions=IF_KEY_PRESENT)]))[0] is not None
-    return await _is_met(cells.change(session, key, [ONLY_IF_ABSENT, change]))
+        return (await elements.change(session, key, [replace(change, conditions=IF_KEY_PRESENT)]))[0] is not None
+    return await _is_met(elements.change(session, key, [ONLY_IF_ABSENT, change]))
 
 
 async def change_element(session: Session, key: Key, index: bytes, seen: bytes, value: bytes | None) -> bool:
@@ -201,7 +201,7 @@ async def change_element(session: Session, key: Key, index: bytes, seen: bytes, 
     at = _index(index)
 
     async def body(inside: Session) -> bool:
-        found = await cells.look(inside, key, LIST, lambda members: members.slice(at, at + 1))
+        found = await elements.look(inside, key, LIST, lambda members: members.slice(at, at + 1))
         if not found or found[0].value != seen:
             return False
         change = Change(REMOVE, found[0].name) if value is None else Change(ASSIGN, found[0].name, value)

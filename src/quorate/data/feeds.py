@@ -59,7 +59,7 @@ async def changes(
     require(session.account, Need.READ, bucket)
     identity, now_ms = _identity(node, bucket), session.now_ms()
     start = Cursor(*identity, now_ms, {}) if cursor in ("", NOW) else feed_protocol.decode_cursor(cursor)
-    if (start.feed, start.bucket_generation) != identity:
+    if (start.feed, start.bucket_epoch) != identity:
         raise CallerError(REPLACED)
     members = {member.number for member in node.ring().members}
     start = replace(start, positions={number: at for number, at in start.positions.items() if number in members})
@@ -80,7 +80,7 @@ def _identity(node: Store, bucket: bytes) -> tuple[int, int]:
     feed = feed_in(node.indexes.declared(bucket))
     if feed is None:
         raise CallerError(NO_FEED)
-    return feed.id, node.bucket_generation(bucket)
+    return feed.id, node.bucket_epoch(bucket)
 
 
 def _keys_in(lists: dict[int, FeedList], limit: int) -> list[tuple[bytes, bool]]:

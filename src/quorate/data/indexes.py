@@ -66,7 +66,7 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
         raise Failed(Failure("unavailable", "this node does not know the cluster's indexes yet"))
     index = named(node.indexes.declared(bucket), request.name)
     span = _span_of(index, request)
-    tag = xxh3_64_digest(repr((index.id, node.bucket_generation(bucket), span.begin, span.end, span.reverse)).encode())
+    tag = xxh3_64_digest(repr((index.id, node.bucket_epoch(bucket), span.begin, span.end, span.reverse)).encode())
     if request.cursor:
         span = _resumed(span, request.cursor, tag)
     found = await hits(session, node, bucket, index, span, request.limit)
@@ -116,7 +116,7 @@ async def hits(
     """Up to `limit` keys in a span, with their values. Any number of entries may be outdated, so the time is limited
     too. `slot`: see `EntriesRequest`."""
     require(session.account, Need.READ, bucket)
-    clock, generation = session.database.clock, node.bucket_generation(bucket)
+    clock, generation = session.database.clock, node.bucket_epoch(bucket)
     ends_ms = clock.monotonic_ms() + LIST_PAGE_MS
     page = _Page(session, bucket, index, min(limit, LIST_PAGE_KEYS_MAX))
     rest: Span | None = span
@@ -134,7 +134,7 @@ async def hits(
             await session.pause()
     finally:
         session.hold(-page.size_bytes)
-    if generation != node.bucket_generation(bucket):
+    if generation != node.bucket_epoch(bucket):
         raise Failed(Failure("unavailable", "the bucket was deleted or replaced during the query"))
     return Hits(page.keys, page.results, rest)
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from quorate.base.errors import CallerError
-from quorate.base.keyspace import is_same_bucket_generation
-from quorate.base.limits import CELL_NAME_BYTES_MAX
+from quorate.base.keyspace import is_same_bucket_epoch
+from quorate.base.limits import ELEMENT_NAME_BYTES_MAX
 from quorate.data.failures import CHANGING_KIND, NOT_SERVING, Failed
 from quorate.dynamo.ring.buckets import is_read_only, needs_serialised
 from quorate.dynamo.versions.record import Context
@@ -18,10 +18,10 @@ Key = tuple[bytes, bytes]
 STREAMS_NEED = ("streams need", "their entries need one order on all nodes")
 
 
-def check_cell_name(size: int) -> None:
+def check_element_name(size: int) -> None:
     """Raise `CallerError` if a field or member of this many bytes is too long."""
-    if size > CELL_NAME_BYTES_MAX:
-        raise CallerError(f"a field or member has at most {CELL_NAME_BYTES_MAX} bytes; this one has {size}")
+    if size > ELEMENT_NAME_BYTES_MAX:
+        raise CallerError(f"a field or member has at most {ELEMENT_NAME_BYTES_MAX} bytes; this one has {size}")
 
 
 def require_no_conflicts(store: KeyStore, keys: Iterable[Key], *why: str) -> None:
@@ -75,4 +75,4 @@ def is_same_version(one: Context, other: Context) -> bool:
 
     An absent key may have been written before its bucket was deleted.
     """
-    return one.clock == other.clock and is_same_bucket_generation(one.key_hash, other.key_hash)
+    return one.clock == other.clock and is_same_bucket_epoch(one.key_hash, other.key_hash)

@@ -25,7 +25,7 @@ from quorate.data.keys import Key, require_lasting_kind, require_writable
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
-from quorate.dynamo.versions.record_types import Cells
+from quorate.dynamo.versions.record_types import Elements
 from quorate.node.crdt import seen
 from quorate.node.crdt.changes import CLAIM_SOURCE, CLAIM_TARGET, RELEASE, REMOVE_SEEN, WITHDRAW, Change
 from quorate.node.crdt.elements import COUNTER, assigned_again
@@ -131,8 +131,8 @@ def begin(session: Session, source: Key, target: Key) -> None:
     session.moved = None if copy is None else (target, copy)
 
 
-async def remove(session: Session, source: Key, read: GetResult | Cells) -> None:
-    """Remove a whole value or some cells, as they were `read`. What was written or added since then stays."""
+async def remove(session: Session, source: Key, read: GetResult | Elements) -> None:
+    """Remove a whole value or some elements, as they were `read`. What was written or added since then stays."""
     await _secure_copy(session)
     await _remove(session, source, read)
 
@@ -155,9 +155,9 @@ async def _secure_copy(session: Session, patience_ms: int = 0) -> None:
         await session.pause(_ASK_AGAIN_MS)
 
 
-async def _remove(session: Session, source: Key, read: GetResult | Cells) -> None:
+async def _remove(session: Session, source: Key, read: GetResult | Elements) -> None:
     if isinstance(read, GetResult) and read.collection is not None:
-        read = read.collection.cells
+        read = read.collection.elements
     by_version = not session.is_register(source)
     try:
         result = await session.put(PutRequest(*source, changes=_by_version(read) if by_version else _by_value(read)))
@@ -173,10 +173,10 @@ async def remove_large(
     session: Session,
     source: Key,
     read: GetResult,
-    cells: Callable[[int, int], Operation[Cells]],
+    elements: Callable[[int, int], Operation[Elements]],
     step: int,
 ) -> None:
-    """As `remove`, for a paged collection whose members `cells(begin, end)` gives.
+    """As `remove`, for a paged collection whose members `elements(begin, end)` gives.
 
     One write removes it if the key is still as it was `read`. Otherwise each write removes `step` members.
     """
@@ -187,19 +187,21 @@ async def remove_large(
         if error.failure.message != HAS_CHANGED:
             raise
         begin = 0
-        while part := await cells(begin, begin + step):
+        while part := await elements(begin, begin + step):
             await _remove(session, source, part)
             await session.pause()
             begin += step
 
 
-def _by_version(read: GetResult | Cells) -> tuple[Change, ...]:
+def _by_version(read: GetResult | Elements) -> tuple[Change, ...]:
     if isinstance(read, GetResult):
         return (Change(REMOVE_SEEN, COUNTER, seen.of_string(read.context, read.siblings)),)
-    return tuple([Change(REMOVE_SEEN, name, seen.of_cells(cells)) for name, cells in groupby(read, attrgetter("name"))])
+    return tuple(
+        [Change(REMOVE_SEEN, name, seen.of_elements(elements)) for name, elements in groupby(read, attrgetter("name"))]
+    )
 
 
-def _by_value(read: GetResult | Cells) -> tuple[Change, ...]:
+def _by_value(read: GetResult | Elements) -> tuple[Change, ...]:
     """Marks cannot be stored in a register."""
     if isinstance(read, GetResult):
         return (Change(WITHDRAW, COUNTER, read.siblings[-1].value),)

@@ -15,13 +15,13 @@ from msgspec.structs import replace
 from quorate.base import steps
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
-from quorate.base.limits import CELLS_BYTES_MAX, CELLS_MAX, COLLECTION_READ_BYTES_MAX
+from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX
 from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
 from quorate.data.typed_values import as_sibling
 from quorate.dynamo.quorum.requests import Collection, GetResult, PutRequest, PutResult
-from quorate.dynamo.versions.record_types import Cell, Cells
+from quorate.dynamo.versions.record_types import Element, Elements
 from quorate.node.pages.layout import paged_in, roots_of
 from quorate.node.pages.members import ONE_VALUE_BYTES_MAX, TOO_LARGE_FOR_ONE_VALUE, TOO_MUCH, Members, PagedMembers
 from quorate.node.pages.missing import PagesMissing
@@ -34,7 +34,7 @@ _REMOVED_MIN: Final = 256
 
 def members(store: KeyStore, key: Key, collection: Collection) -> PagedMembers:
     pages = store.pages(*key)
-    pages.roots = pages.roots or roots_of(collection.cells)
+    pages.roots = pages.roots or roots_of(collection.elements)
     pages.selections = pages.selections or {}
     return PagedMembers(pages, collection)
 
@@ -60,7 +60,7 @@ async def fetch_missing(store: KeyStore, error: StorageError) -> None:
 def members_in(session: Session, key: Key, found: GetResult) -> Members:
     """Of the collection that a get has `found`, paged or not. Read them with `fetching`."""
     if found.collection is None or not found.collection.is_paged:
-        return Members(() if found.collection is None else found.collection.cells)
+        return Members(() if found.collection is None else found.collection.elements)
     return members(session.store, key, found.collection)
 
 
@@ -101,7 +101,7 @@ async def if_one_write(
     size_of: Callable[[Sequence[T]], int],
 ) -> list[T] | None:
     """As `in_parts`. None: one write cannot hold the members in `spans`."""
-    if sum(map(len, spans)) > CELLS_MAX:
+    if sum(map(len, spans)) > ELEMENTS_MAX:
         return None
     found: list[T] = []
     size_bytes = 0
@@ -115,25 +115,25 @@ async def if_one_write(
                 return None
             found += part
             size_bytes += size_of(part)
-            if size_bytes > CELLS_BYTES_MAX:
+            if size_bytes > ELEMENTS_BYTES_MAX:
                 return None
     return found
 
 
 def is_cheaper_to_rewrite(removed: int, size: int) -> bool:
     """True if deleting a collection and writing the members that stay costs less than removing the others."""
-    return removed > CELLS_MAX or removed > max(_REMOVED_MIN, size - removed)
+    return removed > ELEMENTS_MAX or removed > max(_REMOVED_MIN, size - removed)
 
 
 def size_in_pages(found: GetResult) -> int:
     collection = found.collection
-    return paged_in(collection.cells[0]).size_bytes if collection is not None and collection.is_paged else 0
+    return paged_in(collection.elements[0]).size_bytes if collection is not None and collection.is_paged else 0
 
 
-async def each_part(session: Session, found: Members, take: Callable[[Cells], None]) -> None:
-    """Call `take` with all cells, some members at a time. Other requests run in between."""
+async def each_part(session: Session, found: Members, take: Callable[[Elements], None]) -> None:
+    """Call `take` with all elements, some members at a time. Other requests run in between."""
     if not isinstance(found, PagedMembers):
-        take(found.cells)
+        take(found.elements)
         return
     size_bytes = await fetching(session.store, lambda: found.shown.size_bytes)
     if size_bytes > COLLECTION_READ_BYTES_MAX:
@@ -148,21 +148,21 @@ async def each_part(session: Session, found: Members, take: Callable[[Cells], No
 
 
 async def whole(session: Session, key: Key, found: GetResult) -> GetResult:
-    """`found` with all cells of its collection. Other requests run in between."""
+    """`found` with all elements of its collection. Other requests run in between."""
     collection = found.collection
     if collection is None or not collection.is_paged:
         return found
-    paged, cells = members(session.store, key, collection), list[Cell]()
-    await each_part(session, paged, cells.extend)
+    paged, elements = members(session.store, key, collection), list[Element]()
+    await each_part(session, paged, elements.extend)
     session.hold(paged.shown.size_bytes)
-    return replace(found, collection=replace(collection, cells=tuple(cells), marks=()) if cells else None)
+    return replace(found, collection=replace(collection, elements=tuple(elements), marks=()) if elements else None)
 
 
 async def as_one_value(session: Session, key: Key, found: GetResult) -> GetResult:
     """As `whole`, for a collection that is treated as one value. That must fit into one write."""
     if found.collection is not None and found.collection.is_paged:
-        paged = paged_in(found.collection.cells[0])
-        if paged.count > CELLS_MAX or paged.size_bytes > ONE_VALUE_BYTES_MAX:
+        paged = paged_in(found.collection.elements[0])
+        if paged.count > ELEMENTS_MAX or paged.size_bytes > ONE_VALUE_BYTES_MAX:
             raise CallerError(TOO_LARGE_FOR_ONE_VALUE)
     return await whole(session, key, found)
 

@@ -34,16 +34,16 @@ from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.crdt.changes import NO_MARKS, REMOVE, writes_stream
 from quorate.node.pages.selections import BEING_SELECTED
-from quorate.node.store import KeysPage, KeysRequest, KeyStore, LifetimeRequest, LifetimeResult, MovedCopy
+from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore, MovedCopy
 from quorate.node.users.users import EVERYTHING, Account
 
 T = TypeVar("T")
-R = TypeVar("R", PutRequest, LifetimeRequest)
+R = TypeVar("R", PutRequest, ExpiryRequest)
 Operation = Coroutine[Any, Any, T]
 """A call of an `async` function of this layer. It raises `Failed` or `CallerError`."""
 
-_CELL_BYTES: Final = 100
-"""The memory of a cell, without its name and value."""
+_ELEMENT_BYTES: Final = 100
+"""The memory of an element, without its name and value."""
 _BEHIND: Final = Failure("unavailable", "the replicas that answered have missed writes of this key; nothing was moved")
 
 
@@ -219,12 +219,12 @@ class Session:
             request, reply = self.store.transactions().attend(request, reply, self.has_left)
         self.store.put(request, reply)
 
-    async def change_lifetime(self, request: LifetimeRequest) -> LifetimeResult:
+    async def change_expiry(self, request: ExpiryRequest) -> ExpiryResult:
         require(self.account, Need.WRITE, request.bucket)
         request = replace(request, timeout_ms=self.left_ms())
-        answer: LifetimeResult | Failure = await steps.Wait(partial(self.store.change_lifetime, request))
+        answer: ExpiryResult | Failure = await steps.Wait(partial(self.store.change_expiry, request))
         if type(answer) is Failure:
-            answer = await self._when_selected(self.store.change_lifetime, request, answer)
+            answer = await self._when_selected(self.store.change_expiry, request, answer)
         result = _checked(answer)
         refused = request.strings_only and result.collection is not None
         self.has_written = self.has_written or (result.done and not refused)
@@ -286,9 +286,11 @@ def size_of(found: GetResult) -> int:
         size += len(sibling.value)
     if found.collection is None:
         return size
-    cells = found.collection.cells
-    size += _CELL_BYTES * len(cells)
-    return size + sum([len(cell.name) + (len(cell.value) if isinstance(cell.value, bytes) else 0) for cell in cells])
+    elements = found.collection.elements
+    size += _ELEMENT_BYTES * len(elements)
+    return size + sum(
+        [len(element.name) + (len(element.value) if isinstance(element.value, bytes) else 0) for element in elements]
+    )
 
 
 def _size_of_request(request: PutRequest) -> int:
@@ -305,7 +307,7 @@ def _checked(result: T | Failure) -> T:
 
 
 def _may_have_changed(request: PutRequest, result: PutResult) -> bool:
-    """False if the put's condition failed, or if it only removes cells that were absent."""
+    """False if the put's condition failed, or if it only removes elements that were absent."""
     if not result.done:
         return False
     for change in request.changes:

@@ -15,7 +15,7 @@ from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
 from quorate.data.typed_values import siblings_of
 from quorate.dynamo.quorum.requests import GetRequest, GetResult
-from quorate.dynamo.versions.record import Cells, Sibling
+from quorate.dynamo.versions.record import Elements, Sibling
 from quorate.node.pages.members import TOO_LARGE_FOR_ONE_VALUE, Members
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
@@ -47,7 +47,7 @@ async def part(session: Session, snapshot: Snapshot, key: Key, cursor: bytes) ->
     entry = _checked(await snapshot.entry(key[1]))
     session = _reading(session, snapshot, entry)
 
-    def ahead(members: Members) -> Cells:
+    def ahead(members: Members) -> Elements:
         begin = members.index(cursor)
         return members.slice(begin, min(len(members), begin + members.chunk_members()))
 

@@ -27,11 +27,11 @@ from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.typed_values import as_typed_put, is_typed, siblings_of
-from quorate.data.types import cells as collections
-from quorate.data.types.cells import WRONG_TYPE
+from quorate.data.types import elements as collections
+from quorate.data.types.elements import WRONG_TYPE
 from quorate.data.types.streams.stored import ENTRIES, HEAD
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
-from quorate.dynamo.versions.record import Cell, Cells, Context, Sibling
+from quorate.dynamo.versions.record import Context, Element, Elements, Sibling
 from quorate.node.crdt.changes import CONTINUED, NOT_CONTINUED, Change, only_if_continued
 from quorate.node.crdt.elements import EXPIRY, LIST, STREAM
 from quorate.node.pages import layout
@@ -58,31 +58,31 @@ async def get(session: Session, key: Key, cursor: bytes) -> Part | None:
         raise Failed(WRONG_TYPE)
     if found.collection is None:
         return None
-    kind = found.collection.cells[0].name[:1]
+    kind = found.collection.elements[0].name[:1]
     if cursor and cursor[:1] != kind:
         raise Failed(WRONG_TYPE)
     read = _stream_part if kind == STREAM else _part
-    cells, cursor = await paged_reads.look(session, key, found, lambda members: read(members, cursor))
-    if not cells:
+    elements, cursor = await paged_reads.look(session, key, found, lambda members: read(members, cursor))
+    if not elements:
         return None
-    (value,) = siblings_of(replace(found, collection=replace(found.collection, cells=cells)))
-    return Part(value, len(Members(cells)), cursor)
+    (value,) = siblings_of(replace(found, collection=replace(found.collection, elements=elements)))
+    return Part(value, len(Members(elements)), cursor)
 
 
-def _part(members: Members, cursor: bytes, end: int = -1) -> tuple[Cells, bytes]:
+def _part(members: Members, cursor: bytes, end: int = -1) -> tuple[Elements, bytes]:
     begin = at = members.index(cursor)
     end = len(members) if end < 0 else end
-    cells, size_bytes = list[Cell](), 0
+    elements, size_bytes = list[Element](), 0
     while at < min(end, begin + _PART_MEMBERS) and size_bytes < _PART_BYTES:
         more = members.slice(at, min(at + _STEP, end))
-        cells += more
+        elements += more
         size_bytes += layout.size_of(more)
         at += _STEP
-    return tuple(cells), cells[-1].name + b"\0" if at < end else b""
+    return tuple(elements), elements[-1].name + b"\0" if at < end else b""
 
 
-def _stream_part(members: Members, cursor: bytes) -> tuple[Cells, bytes]:
-    """Each part has the head. The groups come last, in one part, because their cells refer to each other."""
+def _stream_part(members: Members, cursor: bytes) -> tuple[Elements, bytes]:
+    """Each part has the head. The groups come last, in one part, because their elements refer to each other."""
     first, after = ENTRIES
     if cursor >= after:
         return members.between(STREAM, first) + members.between(after, STREAM + b"\xff"), b""

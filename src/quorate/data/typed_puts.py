@@ -1,7 +1,7 @@
 """Puts of a whole collection (`typed_values`), and their marked retries.
 
-Cells store no operation id, so a record cannot show that an earlier attempt was applied. Applying the put again would
-undo every write since. So a retry reads the key first, and is applied only if it can undo nothing:
+Elements store no operation id, so a record cannot show that an earlier attempt was applied. Applying the put again
+would undo every write since. So a retry reads the key first, and is applied only if it can undo nothing:
 
 - The key's latest write is older than the first attempt, by more than clocks may differ.
 - The key holds exactly this value, with the lifetime that an attempt would have given it.
@@ -34,7 +34,7 @@ from quorate.data.types.streams.stored import HEAD
 from quorate.dynamo.quorum.requests import FIRST_ATTEMPT, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record import Cells, Context
+from quorate.dynamo.versions.record import Context, Elements
 from quorate.node.crdt.changes import IF_UNCHANGED
 from quorate.node.retries.operations import AGE_ASSUMED, FORGOTTEN, age_of
 
@@ -83,7 +83,7 @@ def _may_undo_writes(request: PutRequest) -> bool:
         return False
     if request.age_ms >= AGE_ASSUMED:
         return False  # That client marks its first attempts too.
-    return bucket_name(request.bucket) == request.bucket  # Only a load writes a staged bucket generation.
+    return bucket_name(request.bucket) == request.bucket  # Only a load writes a staged bucket epoch.
 
 
 async def _read(session: Session, request: PutRequest) -> GetResult:
@@ -117,10 +117,14 @@ async def _has_grown_from(session: Session, request: PutRequest, found: GetResul
     names, stored = list(wanted), paged_reads.members_in(session, (write.bucket, write.key), found)
     times, other_times = list[int](), list[int]()
 
-    def compare(begin: int, end: int) -> Cells:
+    def compare(begin: int, end: int) -> Elements:
         named, beside = stored.all_named(names[begin:end]), stored.slice(begin, min(end, size))
-        times.extend(cells[-1].time for cells in named if cells and all(one.value == wanted[one.name] for one in cells))
-        other_times.extend(cell.time for cell in beside if cell.name not in wanted and cell.name != HEAD)
+        times.extend(
+            elements[-1].time
+            for elements in named
+            if elements and all(one.value == wanted[one.name] for one in elements)
+        )
+        other_times.extend(element.time for element in beside if element.name not in wanted and element.name != HEAD)
         return ()
 
     # If the key has other members, one of them is among the first `len(names) + 2`.
@@ -165,7 +169,7 @@ async def _holds(session: Session, found: GetResult, write: PutRequest) -> bool:
 
 
 async def _members(session: Session, write: PutRequest) -> dict[bytes, object]:
-    """Name → value of the cells that `write` assigns, without its lifetime."""
+    """Name → value of the elements that `write` assigns, without its lifetime."""
     kind, members = write.changes[0].name, dict[bytes, object]()
     await slices.converted(
         session,

@@ -17,16 +17,16 @@ from operator import attrgetter
 from typing import Any, Final
 
 from quorate.base.errors import CallerError
-from quorate.base.limits import CELL_NAME_BYTES_MAX, CELLS_MAX, KIB
+from quorate.base.limits import ELEMENT_NAME_BYTES_MAX, ELEMENTS_MAX, KIB
 from quorate.base.steps import Divided, finished
 from quorate.data import long_json
-from quorate.data.keys import STREAMS_NEED, check_cell_name
+from quorate.data.keys import STREAMS_NEED, check_element_name
 from quorate.data.lifetimes import expiry_after
 from quorate.data.types.streams import documents as streams
 from quorate.dynamo.quorum.requests import Collection, GetResult, PutRequest
 from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.versions.record import Sibling
-from quorate.dynamo.versions.record_types import Cells, CellValue
+from quorate.dynamo.versions.record_types import Elements, ElementValue
 from quorate.node.crdt.changes import ASSIGN, CLEAR, IF_UNCHANGED, Change
 from quorate.node.crdt.elements import (
     EXPIRY,
@@ -62,41 +62,41 @@ def siblings_of(result: GetResult) -> list[Sibling]:
 
 def as_sibling(collection: Collection) -> Divided[Sibling]:
     assert not collection.is_paged, "`data.paged_reads.whole` reads its members"
-    cells = collection.cells
-    kind, last = cells[0].name[:1], max(cells, key=attrgetter("time"))
+    elements = collection.elements
+    kind, last = elements[0].name[:1], max(elements, key=attrgetter("time"))
     document: Any
     if kind == HYPERLOGLOG:
-        registers = value_of(cells)
+        registers = value_of(elements)
         assert isinstance(registers, bytes)
         document = {"count": estimate(registers), "registers": b64encode(zlib.compress(registers)).decode()}
     elif kind == STREAM:
-        document = yield from streams.document_of(cells)
+        document = yield from streams.document_of(elements)
     else:
-        document = yield from _document_of(kind, cells)
+        document = yield from _document_of(kind, elements)
     value = yield from long_json.encoded(document)
     return Sibling(*last.dot, collection.time, value, MEDIA_TYPES[kind], collection.kind, collection.expiry_ms)
 
 
-def _document_of(kind: bytes, cells: Cells) -> Divided[Any]:
+def _document_of(kind: bytes, elements: Elements) -> Divided[Any]:
     named: dict[str, str | float | None] = {}
     listed: list[str | float | None] = []
     begin = 0
-    while begin < len(cells):
+    while begin < len(elements):
         end = begin + _MEMBERS_PER_STEP
-        while end < len(cells) and cells[end].name == cells[end - 1].name:
+        while end < len(elements) and elements[end].name == elements[end - 1].name:
             end += 1
-        members = values(cells[begin:end])
+        members = values(elements[begin:end])
         if kind in (LIST, SET):
             listed += [_json_value(name if kind == SET else value) for name, value in members]
         else:
             named.update({_text(name): _json_value(value) for name, value in members})
         begin = end
-        if len(cells) > _MEMBERS_PER_STEP:
+        if len(elements) > _MEMBERS_PER_STEP:
             yield
     return listed or named
 
 
-def _json_value(value: CellValue) -> str | float | None:
+def _json_value(value: ElementValue) -> str | float | None:
     if isinstance(value, bytes):
         return _text(value)
     if isinstance(value, float) and not isfinite(value):
@@ -119,7 +119,7 @@ def fits(value: bytes, value_bytes_max: int) -> bool:
     member that a client can write fits into one put, and every export can be imported.
     """
     try:
-        return len(value.decode("unicode_escape")) <= value_bytes_max + CELL_NAME_BYTES_MAX + KIB
+        return len(value.decode("unicode_escape")) <= value_bytes_max + ELEMENT_NAME_BYTES_MAX + KIB
     except UnicodeDecodeError:
         return False
 
@@ -146,15 +146,15 @@ def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[
     if kind == STREAM and not serialised:
         raise CallerError(needs_serialised(request.bucket, *STREAMS_NEED))
     try:
-        document = yield from long_json.decoded(request.value, CELLS_MAX)
+        document = yield from long_json.decoded(request.value, ELEMENTS_MAX)
     except (ValueError, RecursionError) as error:
         raise CallerError(f"the value is not valid {request.content_type}: {error}") from None
-    if isinstance(document, list | dict) and len(document) > CELLS_MAX:
-        raise CallerError(f"a collection has at most {CELLS_MAX} members in one write; this one has more")
-    cells = (yield from streams.cells_of(document)) if kind == STREAM else _cells(kind, document)
+    if isinstance(document, list | dict) and len(document) > ELEMENTS_MAX:
+        raise CallerError(f"a collection has at most {ELEMENTS_MAX} members in one write; this one has more")
+    elements = (yield from streams.elements_of(document)) if kind == STREAM else _elements(kind, document)
     changes = [Change(CLEAR, kind)]
-    for name, value in cells:
-        check_cell_name(len(name))
+    for name, value in elements:
+        check_element_name(len(name))
         changes.append(Change(ASSIGN, kind + name, value))
         if not len(changes) % _MEMBERS_PER_STEP:
             yield
@@ -172,8 +172,8 @@ def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[
     )
 
 
-def _cells(kind: bytes, document: Any) -> Iterator[tuple[bytes, CellValue]]:
-    """Name and value of each cell of a typed value. Raises `CallerError`."""
+def _elements(kind: bytes, document: Any) -> Iterator[tuple[bytes, ElementValue]]:
+    """Name and value of each element of a typed value. Raises `CallerError`."""
     if kind == HYPERLOGLOG:
         yield b"", _registers(document)
     elif kind == SET and isinstance(document, list):

@@ -28,7 +28,7 @@ from quorate.dynamo.ring.view import ClusterView
 from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, WatchKey
 from quorate.node.crdt.changes import are_possible
 from quorate.node.crdt.messages import ReadAfterPuts
-from quorate.node.leases.messages import ReceiptsAsk, ReceiptsWrite, TurnAsk
+from quorate.node.leases.messages import LeaseAsk, ReceiptsAsk, ReceiptsWrite
 from quorate.node.listing.messages import Scan, ScanReply
 from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.membership.paxos.protocol import (
@@ -43,7 +43,7 @@ from quorate.node.membership.paxos.protocol import (
 from quorate.node.pages.messages import PagesAsk, PagesOffer, PagesPush
 from quorate.node.peers.messages import Introduction, IntroductionReply
 from quorate.node.regions.messages import FarWrite
-from quorate.node.retries.messages import EndingsAsk
+from quorate.node.retries.messages import DeduplicationAsk
 from quorate.node.tombstones.messages import Collect, CollectAsk, CollectReply, HoldsAsk, HoldsReply
 from quorate.node.tombstones.stamps import number_of, time_of
 
@@ -73,9 +73,9 @@ class Arrivals:
             RegisterAccept: self._key,
             WatchKey: self._key,
             ReadAfterPuts: lambda message: self._keys([message.key]),
-            TurnAsk: lambda message: self._keys([message.key]),
+            LeaseAsk: lambda message: self._keys([message.key]),
             ReceiptsWrite: lambda message: self._keys([message.key]),
-            EndingsAsk: lambda message: self._keys([message.key]),
+            DeduplicationAsk: lambda message: self._keys([message.key]),
             ReceiptsAsk: lambda message: self._keys([message.key]),
             CollectAsk: self._stamped_entries,
             Collect: self._entries,

@@ -23,7 +23,7 @@ from quorate.base.limits import (
 from quorate.dynamo.quorum.messages import ForwardPut, ForwardReply, HintedWrite, Read, ReadReply, Write, WriteReply
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.repair.messages import LeafKeysReply, WriteBlock
-from quorate.dynamo.versions.record import Cell
+from quorate.dynamo.versions.record import Element
 from quorate.net.framing import BODY_BYTES_MAX, Body
 from quorate.node.batches.messages import ReadBatch, ReadBatchReply, WriteBatch, WriteBatchReply
 from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
@@ -38,8 +38,8 @@ LIGHT_BYTES: Final = 5 * KIB
 """More than a message takes on the wire beside its body (its numbers, and a key), list header included."""
 MESSAGES_MAX: Final = PEER_OUTPUT_BYTES_MAX // LIGHT_BYTES
 """In one frame: a sender holds no more at a time."""
-CELL_BYTES: Final = 48
-"""More than a cell or a change of one takes beside its name and value."""
+ELEMENT_BYTES: Final = 48
+"""More than an element or a change of one takes beside its name and value."""
 _EDIT_BYTES: Final = 24
 """The most that an edit takes beside its new bytes."""
 _PAIR_BYTES: Final = 12
@@ -100,7 +100,7 @@ def weigh(message: Message) -> int:
         return LIGHT_BYTES + _weigh_edits(message.edits)
     if type(message) is ForwardPut:
         request = message.request
-        return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + len(request.value) + _weigh_cells(request.changes)
+        return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + len(request.value) + _weigh_elements(request.changes)
     if type(message) is PagesPush:
         pages_bytes = len(message.entry) + sum([len(page) + 5 for page in message.pages])
         return LIGHT_BYTES + 20 * len(message.sources) + pages_bytes
@@ -113,10 +113,10 @@ def weigh(message: Message) -> int:
         clock, siblings = message.result.context.clock, message.result.siblings
         collection = message.result.collection
         values_bytes = sum([len(one.value) for one in siblings])
-        cells_bytes = 0 if collection is None else _weigh_cells(collection.cells)
+        elements_bytes = 0 if collection is None else _weigh_elements(collection.elements)
         if collection is not None and collection.is_paged:
-            cells_bytes = len(encode_messages(message))
-        return LIGHT_BYTES * (1 + len(siblings)) + 18 * len(clock) + values_bytes + cells_bytes
+            elements_bytes = len(encode_messages(message))
+        return LIGHT_BYTES * (1 + len(siblings)) + 18 * len(clock) + values_bytes + elements_bytes
     return LIGHT_BYTES + len(encode_messages(message))
 
 
@@ -124,12 +124,12 @@ def _weigh_edits(edits: tuple[Edit, ...]) -> int:
     return sum(_EDIT_BYTES + len(edit[2]) for edit in edits)
 
 
-def _weigh_cells(cells: Sequence[Change] | Sequence[Cell]) -> int:
+def _weigh_elements(elements: Sequence[Change] | Sequence[Element]) -> int:
     size_bytes = 0
-    for one in cells:
+    for one in elements:
         name: bytes = one.name
         value = one.value
-        size_bytes += CELL_BYTES + len(name) + (len(value) if isinstance(value, bytes) else 0)
+        size_bytes += ELEMENT_BYTES + len(name) + (len(value) if isinstance(value, bytes) else 0)
     return size_bytes
 
 

@@ -34,7 +34,7 @@ class Status(IntEnum):
     """The record there is does not match its checksum. Not an answer: "absent" would be a false one."""
     NOT_READY = 7
     """This replica is being filled anew (a read), or its tree is being rebuilt (an exchange): ask another, or later."""
-    CONTESTED = 8
+    CONFLICT = 8
     """The write is stored, but the replica holds something that it should have replaced (`quorum.second_round`)."""
     UNCERTAIN = 9
     """The write is stored, but the replica is being filled, and may lack what the write should replace."""

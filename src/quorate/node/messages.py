@@ -16,7 +16,7 @@ from __future__ import annotations
 from quorate.dynamo.gossip.gossip import GossipMessage
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.dynamo.quorum.messages import (
-    Contested,
+    Conflict,
     ForwardGet,
     ForwardPut,
     ForwardReply,
@@ -47,17 +47,17 @@ from quorate.node.batches.messages import (
 from quorate.node.buckets.messages import ContactAsk, ContactReply, DroppedAsk, DroppedReply, VacantAsk, VacantReply
 from quorate.node.consensus.messages import KeyChanged, RegisterAccept, RegisterAsk, RegisterReply, Renewal, WatchKey
 from quorate.node.crdt.messages import EarlyResult, PartialWrite, ReadAfterPuts
-from quorate.node.expiry.messages import ForwardLifetime
+from quorate.node.expiry.messages import ForwardExpiry
 from quorate.node.indexes.messages import FeedAsk, FeedReply, IndexAsk, IndexProgressAsk, IndexProgressReply, IndexReply
 from quorate.node.leases.messages import (
+    LeaseAsk,
+    LeaseEnd,
+    LeaseReply,
     ReceiptsAsk,
     ReceiptsReply,
     ReceiptsWrite,
     TakeNotice,
     TakeNoticeReply,
-    TurnAsk,
-    TurnEnd,
-    TurnReply,
 )
 from quorate.node.listing.messages import (
     Scan,
@@ -85,7 +85,7 @@ from quorate.node.reports.messages import (
     StatusReply,
     StatusRequest,
 )
-from quorate.node.retries.messages import EndingsAsk, EndingsReply
+from quorate.node.retries.messages import DeduplicationAsk, DeduplicationReply
 from quorate.node.tombstones.messages import Collect, CollectAsk, CollectReply, HoldsAsk, HoldsReply
 from quorate.node.transactions.messages import (
     SnapshotRead,
@@ -105,7 +105,7 @@ Message = (
     | Probe
     | ProbeReply
     | WriteReply
-    | Contested
+    | Conflict
     | Read
     | ReadReply
     | ReadBatch
@@ -114,7 +114,7 @@ Message = (
     | WriteBatchReply
     | ForwardGet
     | ForwardPut
-    | ForwardLifetime
+    | ForwardExpiry
     | ForwardReply
     | EarlyResult
     | Scan
@@ -152,17 +152,17 @@ Message = (
     | RegisterAccept
     | RegisterReply
     | Renewal
-    | TurnAsk
-    | TurnEnd
-    | TurnReply
+    | LeaseAsk
+    | LeaseEnd
+    | LeaseReply
     | TakeNotice
     | TakeNoticeReply
     | ReceiptsWrite
     | ReceiptsAsk
     | ReceiptsReply
-    | EndingsAsk
+    | DeduplicationAsk
     | BacklogAsk
-    | EndingsReply
+    | DeduplicationReply
     | Stopping
     | DroppedAsk
     | DroppedReply

@@ -20,7 +20,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, check_bucket_name, check_key, storage_key
 from quorate.base.measures import Measures
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Cause, Fence
+from quorate.base.read_only import Cause, ReadOnlyMode
 from quorate.dynamo.gossip.health import Health
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.dynamo.gossip.peers import Peers
@@ -29,7 +29,7 @@ from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.get_operation import GetReply
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import (
-    Contested,
+    Conflict,
     ForwardGet,
     ForwardPut,
     ForwardReply,
@@ -43,7 +43,7 @@ from quorate.dynamo.quorum.messages import (
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.quorum.requests import GetRequest, PutReply, PutRequest
 from quorate.dynamo.repair.anti_entropy import AntiEntropy
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.repair.exchange_responder import ExchangeResponder
 from quorate.dynamo.repair.messages import (
     FillKeys,
@@ -72,11 +72,11 @@ from quorate.node.crdt import open_puts
 from quorate.node.crdt.early_results import Forwarder
 from quorate.node.crdt.messages import EarlyResult, PartialWrite, ReadAfterPuts
 from quorate.node.expiry.forward import serve_forwarded
-from quorate.node.expiry.messages import ForwardLifetime
+from quorate.node.expiry.messages import ForwardExpiry
 from quorate.node.indexes.service import IndexService
 from quorate.node.listing.live_listing import list_page
 from quorate.node.listing.messages import Scan, ScanReply
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.membership.paxos.confirmation import confirm_ring
 from quorate.node.membership.paxos.protocol import RingValue
@@ -139,32 +139,32 @@ class Node:
         served by `founding` yet. `on_departed` is called when it has left the cluster and has nothing more to do.
         Raises `StartupError`, `StorageError`."""
         self.ports, self._is_newborn = ports, newborn
-        self.fence = fence = Fence()
-        self.rings = rings = RingKeeper(
+        self.read_only_mode = read_only_mode = ReadOnlyMode()
+        self.rings = rings = CurrentRing(
             ports, founding, newborn, new_cluster, self._is_connected_with_any, self.on_disk_failed
         )
         self.view = view = rings.view
-        self.peers = peers = Peers(ports, fence, view)
+        self.peers = peers = Peers(ports, read_only_mode, view)
         self.load = load = Load(ports, peers)
-        self.storage = storage = Storage(ports, fence, view, load.background, self.on_disk_failed)
-        self.filling = filling = Filling(ports, view, peers, storage)
+        self.storage = storage = Storage(ports, read_only_mode, view, load.background, self.on_disk_failed)
+        self.bootstrap = bootstrap = Bootstrap(ports, view, peers, storage)
         self.on_message: Callable[[int, messages.Message, float], None] = peers.dispatch.deliver
         """`PeerHandler.on_message`, without a step in between."""
         rings.on_message = self.on_message
-        self.incarnations = Incarnations(ports, view, peers, rings, storage, filling, self.on_disk_failed)
-        self.replica = Replica(ports, fence, view, rings, storage, filling, peers.usable)
-        self.coordinator = Coordinator(ports, fence, view, peers, load, rings, storage, filling)
+        self.incarnations = Incarnations(ports, view, peers, rings, storage, bootstrap, self.on_disk_failed)
+        self.replica = Replica(ports, read_only_mode, view, rings, storage, bootstrap, peers.usable)
+        self.coordinator = Coordinator(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
         self.introductions = Introductions(ports, view, peers, self._state, self.on_introduced)
         self.newcomers = Newcomers(ports, rings, peers.dispatch, self.introductions.begin)
         self.ring_service = RingService(
             ports,
-            fence,
+            read_only_mode,
             view,
             peers,
             load,
             rings,
             storage,
-            filling,
+            bootstrap,
             self.replica,
             own,
             software,
@@ -175,7 +175,7 @@ class Node:
         self._make_transactions()
         self.get: Callable[[GetRequest, GetReply], None] = self.coordinator.get
         self.put: Callable[[PutRequest, PutReply], None] = self.coordinator.put
-        self.change_lifetime = self.coordinator.change_lifetime
+        self.change_expiry = self.coordinator.change_expiry
         self._register_handlers()
 
     def start(self, ready: Callable[[], None]) -> None:
@@ -191,7 +191,7 @@ class Node:
             self.storage.trees.start()
             self.storage.receipts.load(self._is_newborn)
             self._mark_receipts()
-            self.filling.restore()
+            self.bootstrap.restore()
             self.missed.start()
             self.register_votes.start()
             self.page_collector.start()
@@ -252,7 +252,7 @@ class Node:
         """Stop acknowledging, and say so. Only a restart ends this."""
         self.storage.cache.clear()
         self.storage.commits.failed = True
-        if self.fence.put_up(Cause.DISK_FAILED, str(error)):
+        if self.read_only_mode.enter(Cause.DISK_FAILED, str(error)):
             log.error("not accepting writes until this node is restarted: %s", error)
 
     def _is_connected_with_any(self) -> bool:
@@ -312,12 +312,12 @@ class Node:
 
     def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
         far, options = self.coordinator.place(self.view.bucket(bucket), bucket, key)[1].far, self.ports.options
-        reaches_all = all(any(map(self.peers.usable, homes)) for homes in far)
+        reaches_all = all(any(map(self.peers.usable, write_replicas)) for write_replicas in far)
         return HistoryBounds(options.grace_ms, options.clock_skew_max_ms, reaches_all)
 
     def pages(self, bucket: bytes, key: bytes) -> PageSet:
         partition = self.coordinator.place(self.view.bucket(bucket), bucket, key)[0]
-        return self.storage.pages.of(storage_key(partition, self.view.bucket_generations.read_as(bucket), key))
+        return self.storage.pages.of(storage_key(partition, self.view.bucket_epochs.read_as(bucket), key))
 
     def fetch_pages(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
         self.page_transfer.read(missing, reply)
@@ -349,12 +349,12 @@ class Node:
             return view.metadata.buckets.properties(bucket)
         return view.bucket(bucket).properties
 
-    def bucket_generation(self, bucket: bytes) -> int:
-        return self.view.bucket_generations.entry(bucket).live
+    def bucket_epoch(self, bucket: bytes) -> int:
+        return self.view.bucket_epochs.entry(bucket).live
 
     def repair(self, bucket: bytes, reply: Callable[[Admin | Failure], None]) -> None:
-        if self.fence.reason:
-            reply(Failure("unavailable", f"this node is fenced: {self.fence.reason}"))
+        if self.read_only_mode.reason:
+            reply(Failure("unavailable", f"this node is fenced: {self.read_only_mode.reason}"))
             return
         self._repair.begin(bucket)
         reply(Admin(self._repair.document()))
@@ -456,56 +456,60 @@ class Node:
     # --- inside ---
 
     def _state(self) -> StoreState:
-        empty = self.storage.trees.empty() and not self.storage.hints.by_home
+        empty = self.storage.trees.empty() and not self.storage.hints.by_replica
         stamps, wall_ms = self.storage.stamps.stamps, self.ports.clock.wall_ms()
         return StoreState(empty, stamps, self.handoff.owes(), self.view.version, wall_ms)
 
     def _end(self, reason: str) -> None:
         """Its process ends for the same reason, and logs it."""
         self.view.stop_serving()
-        self.fence.put_up(Cause.ENDED, reason)
+        self.read_only_mode.enter(Cause.ENDED, reason)
 
     def _make_background_work(self) -> None:
         """What keeps the replicas whole, and nobody waits for; and what tells of it."""
-        ports, fence, view, peers, load = self.ports, self.fence, self.view, self.peers, self.load
-        rings, storage, filling = self.rings, self.storage, self.filling
+        ports, read_only_mode, view, peers, load = self.ports, self.read_only_mode, self.view, self.peers, self.load
+        rings, storage, bootstrap = self.rings, self.storage, self.bootstrap
         ring_service, introductions = self.ring_service, self.introductions
         self.rotate_secret = ring_service.secrets.take
         self.feature_level, self.raise_feature_level = ring_service.levels.show, ring_service.levels.raise_level
-        self.missed = MissedCollections(ports, fence, view, peers, load, storage, filling, introductions)
-        introductions.on_state += [self.missed.on_state, filling.on_state]
-        filling.introduce = introductions.begin
-        self.handoff = Handoff(ports, fence, view, peers, load, storage, filling)
+        self.missed = MissedCollections(ports, read_only_mode, view, peers, load, storage, bootstrap, introductions)
+        introductions.on_state += [self.missed.on_state, bootstrap.on_state]
+        bootstrap.introduce = introductions.begin
+        self.handoff = Handoff(ports, read_only_mode, view, peers, load, storage, bootstrap)
         delivers_to = self.handoff.delivers_to
         self.health = Health(ports, peers, load, self.handoff.wake)
-        plan_filling = ring_service.plan_filling
-        self.anti_entropy = AntiEntropy(ports, fence, view, peers, load, storage, filling, plan_filling, delivers_to)
-        self.exchanges = ExchangeResponder(ports, fence, view, load, rings, storage, filling, plan_filling, delivers_to)
-        self._repair = Repair(ports, fence, view, peers, storage, self.anti_entropy)
-        blocks = BlockWrites(ports, fence, view, peers, load, rings, storage, filling)
-        restoring = Restoring(ports, fence, view, peers, load, storage, self.coordinator, blocks)
+        plan_bootstrap = ring_service.plan_bootstrap
+        self.anti_entropy = AntiEntropy(
+            ports, read_only_mode, view, peers, load, storage, bootstrap, plan_bootstrap, delivers_to
+        )
+        self.exchanges = ExchangeResponder(
+            ports, read_only_mode, view, load, rings, storage, bootstrap, plan_bootstrap, delivers_to
+        )
+        self._repair = Repair(ports, read_only_mode, view, peers, storage, self.anti_entropy)
+        blocks = BlockWrites(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
+        restoring = Restoring(ports, read_only_mode, view, peers, load, storage, self.coordinator, blocks)
         self.begin_restore, self.restore, self.hold_writes = restoring.begin, restoring.take, restoring.hold
         self.set_user, self.delete_user = ring_service.users.set, ring_service.users.delete
-        self.collector = TombstoneCollector(ports, fence, view, peers, load, storage, ring_service.has_guests)
+        self.collector = TombstoneCollector(ports, read_only_mode, view, peers, load, storage, ring_service.has_guests)
         self.incarnations.on_restarted = self.collector.forget_proofs
-        self.sweep = Sweep(ports, fence, view, peers, load, storage, filling, self.collector)
+        self.sweep = Sweep(ports, read_only_mode, view, peers, load, storage, bootstrap, self.collector)
         ring_service.departure.left = lambda: len(self.sweep.kept_no_more())
-        self.register_votes = RegisterVotes(ports, view, peers, rings, storage, filling, ring_service.decisions)
+        self.register_votes = RegisterVotes(ports, view, peers, rings, storage, bootstrap, ring_service.decisions)
         self.greet, self.on_greeting = self.incarnations.greet, self.incarnations.on_greeting
         self.ask = self.incarnations.ask
         ring_service.on_ring = [self.missed.on_ring, self.anti_entropy.on_ring, self.sweep.on_ring]
-        self.held_keys = HeldKeys(ports, fence, view, rings, storage, filling, self.missed.meet)
-        self._staleness = Staleness(ports, fence, view, peers, storage, self.coordinator.far_copies)
-        self.readiness = Readiness(ports, fence, view, peers, rings, filling, ring_service.gossip.facts_of)
+        self.held_keys = HeldKeys(ports, read_only_mode, view, rings, storage, bootstrap, self.missed.meet)
+        self._staleness = Staleness(ports, read_only_mode, view, peers, storage, self.coordinator.cross_region)
+        self.readiness = Readiness(ports, read_only_mode, view, peers, rings, bootstrap, ring_service.gossip.facts_of)
         self.inspection = Inspection(
             ports,
-            fence,
+            read_only_mode,
             view,
             peers,
             load,
             rings,
             storage,
-            filling,
+            bootstrap,
             self.coordinator,
             __version__,
             self.anti_entropy.report,
@@ -518,8 +522,10 @@ class Node:
         self._stopped = False
 
     def _make_pages(self) -> None:
-        self.page_transfer = PageTransfer(self.ports, self.fence, self.view, self.peers, self.storage.pages)
-        self.page_collector = PageCollector(self.ports, self.fence, self.load, self.storage, self.page_transfer)
+        self.page_transfer = PageTransfer(self.ports, self.read_only_mode, self.view, self.peers, self.storage.pages)
+        self.page_collector = PageCollector(
+            self.ports, self.read_only_mode, self.load, self.storage, self.page_transfer
+        )
         self.storage.pages.own_record = self._merged_record
 
     def _merged_record(self, key: bytes) -> Record | None:
@@ -533,12 +539,12 @@ class Node:
         self.snapshots = SnapshotService(self.coordinator, self.backup_pause)
         self.ring_service.conversion.finish_transactions = self.recovery.finish
         self.ring_service.conversion.late_attempts = self.coordinator.late_attempts
-        self._make_bucket_generations()
+        self._make_bucket_epochs()
         self._make_indexes()
 
-    def _make_bucket_generations(self) -> None:
-        changes = self.ring_service.bucket_generations
-        self.delete_buckets, self.change_bucket_generation = changes.delete, changes.take
+    def _make_bucket_epochs(self) -> None:
+        changes = self.ring_service.bucket_epochs
+        self.delete_buckets, self.change_bucket_epoch = changes.delete, changes.take
         self.flush_buckets = partial(changes.flush, self.coordinator.write_holds)
         self.bucket_sizes = BucketCensus(self.coordinator).page
         self.count_keys = KeyCount(self.coordinator).count
@@ -566,7 +572,7 @@ class Node:
             ReadAfterPuts: partial(open_puts.on_read, self.coordinator, replica.on_read),
             HintedWrite: replica.on_hinted_write,
             HintedRead: replica.on_hinted_read,
-            **Acceptor(self.ports, self.fence, self.view, self.rings, self.storage).handlers(on_reply),
+            **Acceptor(self.ports, self.read_only_mode, self.view, self.rings, self.storage).handlers(on_reply),
             **self.register_votes.handlers(),
             Probe: self.peers.on_probe,
             Introduction: lambda member, message, age_ms: self.introductions.on_introduction(member, message),
@@ -584,12 +590,12 @@ class Node:
             Scan: replica.on_scan,
             ForwardGet: self._on_forward,
             ForwardPut: self._on_forward,
-            ForwardLifetime: self._on_forward,
+            ForwardExpiry: self._on_forward,
             **self.ring_service.handlers(on_reply),
             HoldsAsk: self.held_keys.on_holds_ask,
             HoldsReply: on_reply,
             StatusRequest: lambda member, message, age_ms: inspection.on_status_request(member, message),
-            **dict.fromkeys((WriteReply, Contested, ReadReply), on_reply),
+            **dict.fromkeys((WriteReply, Conflict, ReadReply), on_reply),
             ForwardReply: on_reply,
             ScanReply: on_reply,
             StatusReply: on_reply,
@@ -603,7 +609,7 @@ class Node:
         publishing = Publishing(self.ports, self.view, self.peers.dispatch)
         self.publish, self.on_published = publishing.publish, publishing.receive
 
-    def _on_forward(self, member: int, message: ForwardGet | ForwardPut | ForwardLifetime, age_ms: float) -> None:
+    def _on_forward(self, member: int, message: ForwardGet | ForwardPut | ForwardExpiry, age_ms: float) -> None:
         remaining_ms = int(message.remaining_ms - age_ms)
         if remaining_ms <= 0:
             self.ports.count("expired_requests_dropped")
@@ -657,8 +663,8 @@ class Node:
             return
         if free < minimum:
             reason = f"the disk is full: {free:.1%} free, and writes need {minimum:.1%}"
-            if self.fence.put_up(Cause.DISK_FULL, reason):
+            if self.read_only_mode.enter(Cause.DISK_FULL, reason):
                 log.error("not accepting writes: %s", reason)
-        elif free > minimum * 1.5 and self.fence.lift(Cause.DISK_FULL):
+        elif free > minimum * 1.5 and self.read_only_mode.lift(Cause.DISK_FULL):
             log.info("the disk has enough free space again; accepting writes")
         self.ports.scheduler.call_later(DISK_CHECK_INTERVAL_MS, self._check_disk)

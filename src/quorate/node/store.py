@@ -33,21 +33,21 @@ from quorate.dynamo.versions.dotted_version_vectors import (
     live_siblings,
     with_shown,
 )
-from quorate.dynamo.versions.record import Cell, Context, Record, Sibling
-from quorate.dynamo.versions.record_types import Lifetime, VersionVector
+from quorate.dynamo.versions.record import Context, Element, Record, Sibling
+from quorate.dynamo.versions.record_types import Expiry, VersionVector
 from quorate.node.crdt.changes import ALWAYS
 from quorate.node.crdt.elements import (
     COUNTER,
     EXPIRY,
     LATEST,
     MARK,
-    cells_of_type,
+    elements_of_type,
     latest_time,
     shown_type,
     with_counter,
 )
 from quorate.node.crdt.sums import counting_marks, register_totals_in, resets_in, totals_in, without_marked
-from quorate.node.expiry.key_epochs import generation_of
+from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.indexes.declarations import Index, IndexChange
 from quorate.node.indexes.feed_protocol import FeedList, FeedRequest
 from quorate.node.indexes.queries import EntriesPage, EntriesRequest, IndexesDocument
@@ -64,7 +64,7 @@ if TYPE_CHECKING:
     from quorate.node.transactions.snapshots import Snapshots
 
 
-class LifetimeRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class ExpiryRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Change when the values of a key expire, and nothing else: a value that is put meanwhile stands as it was put."""
 
     bucket: Bucket
@@ -82,20 +82,20 @@ def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> G
     """What readers see of `record`. `name`: the key's hash. `shows`: the context is to have `Context.shown`."""
     if record is None:
         return GetResult(Context({}, 0, name), [])
-    if not record.cells:
+    if not record.elements:
         return GetResult(
             client_context(record, name) if shows else context_of(record, name), live_siblings(record, now_ms)
         )
-    found = generation_of(record, now_ms)
-    marks = counting_marks(record.cells, found.since)
-    cells = without_marked(found.cells, marks)
-    shown, kind = shown_type(found.siblings, cells), kind_of(found.expiry_ms, found.own)
+    found = key_epoch_of(record, now_ms)
+    marks = counting_marks(record.elements, found.since)
+    elements = without_marked(found.elements, marks)
+    shown, kind = shown_type(found.siblings, elements), kind_of(found.expiry_ms, found.own)
     if shown not in (b"", COUNTER):
-        collection = Collection(cells_of_type(cells, shown), found.expiry_ms, latest_time(record.cells), kind)
+        collection = Collection(elements_of_type(elements, shown), found.expiry_ms, latest_time(record.elements), kind)
         if collection.is_paged:
             collection = replace(collection, hidden_before=hidden_before(record, now_ms), marks=tuple(marks.values()))
         return GetResult(context_with_totals(record, name, shows), [], collection)
-    siblings = with_counter(found.siblings, cells)
+    siblings = with_counter(found.siblings, elements)
     if found.since or siblings is not found.siblings or found.expiry_ms:
         siblings = [replace(one, kind=kind, expiry_ms=found.expiry_ms) for one in siblings]
     return GetResult(context_with_totals(record, name, shows), siblings)
@@ -103,25 +103,25 @@ def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> G
 
 def context_with_totals(record: Record, name: int, shows: bool) -> Context:
     """The context of `record`, with what it holds of partial sums (`node.crdt.sums`)."""
-    marks = totals_in(record.cells) if shows else register_totals_in(record.cells)
-    if record.cells and not record.siblings:
-        return Context(record.clock, latest_time(record.cells), name, (), marks, () if shows else None)
+    marks = totals_in(record.elements) if shows else register_totals_in(record.elements)
+    if record.elements and not record.siblings:
+        return Context(record.clock, latest_time(record.elements), name, (), marks, () if shows else None)
     context = replace(context_of(record, name), marks=marks)
     return with_shown(context, record.siblings) if shows else context
 
 
 def written_context(record: Record | None, name: int) -> Context:
-    """The context after a write of cells. Clients get none for a write of a collection, so that needs no totals."""
+    """The context after a write of elements. Clients get none for a write of a collection, so that needs no totals."""
     if record is None:
         return context_of(record, name)
-    is_counter = bool(record.cells) and record.cells[-1].name <= COUNTER
+    is_counter = bool(record.elements) and record.elements[-1].name <= COUNTER
     return context_with_totals(record, name, True) if is_counter else client_context(record, name)
 
 
 def put_context(record: Record, seen: VersionVector, own: Sibling | None, name: int) -> Context:
     """`context_after`, with the marks that it covers."""
     context = context_after(record, seen, own, name)
-    return replace(context, marks=resets_in(record.cells)) if record.cells else context
+    return replace(context, marks=resets_in(record.elements)) if record.elements else context
 
 
 def record_of(found: GetResult) -> Record | None:
@@ -130,17 +130,17 @@ def record_of(found: GetResult) -> Record | None:
     if collection is None:
         return Record(clock, found.siblings[-1:]) if found.siblings else None
     own = found.own_expiry_ms >= 0
-    lifetime = Lifetime(collection.hidden_before, collection.expiry_ms, own, bool(collection.hidden_before))
+    lifetime = Expiry(collection.hidden_before, collection.expiry_ms, own, bool(collection.hidden_before))
     names = (LATEST, EXPIRY) if own else (LATEST,)
-    heads = tuple([Cell(name, *collection.cells[0].dot, collection.time, lifetime) for name in names])
+    heads = tuple([Element(name, *collection.elements[0].dot, collection.time, lifetime) for name in names])
     marks = [
-        Cell(MARK + place.to_bytes(4, "big"), *heads[0].dot, collection.time, replace(mark, reset=True))
+        Element(MARK + place.to_bytes(4, "big"), *heads[0].dot, collection.time, replace(mark, reset=True))
         for place, mark in enumerate(collection.marks)
     ]
-    return Record(clock, [], (heads[0], *marks, *heads[1:]) + collection.cells)  # noqa: RUF005
+    return Record(clock, [], (heads[0], *marks, *heads[1:]) + collection.elements)  # noqa: RUF005
 
 
-class LifetimeResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class ExpiryResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """W replicas have the new lifetime of these values, given here with the one that they had; empty: not found."""
 
     siblings: list[Sibling]
@@ -253,8 +253,8 @@ RotationStep = Literal["status", "begin", "finish", "finish now"]
 """Of a change of the cluster's secret; see `node.membership.secret_rotation`."""
 
 
-BucketGenerationStep = Literal["stage", "swap", "cancel", "rollback", "prune"]
-"""See `ClusterAdmin.change_bucket_generation`."""
+BucketEpochStep = Literal["stage", "swap", "cancel", "rollback", "prune"]
+"""See `ClusterAdmin.change_bucket_epoch`."""
 
 
 class Admin(msgspec.Struct, frozen=True):
@@ -296,7 +296,7 @@ class KeyStore(Protocol):
 
     def put(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None: ...
 
-    def change_lifetime(self, request: LifetimeRequest, reply: Callable[[LifetimeResult | Failure], None]) -> None: ...
+    def change_expiry(self, request: ExpiryRequest, reply: Callable[[ExpiryResult | Failure], None]) -> None: ...
 
     def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None: ...
 
@@ -402,11 +402,11 @@ class ClusterAdmin(Protocol):
 
     def flush_buckets(self, buckets: Sequence[bytes], reply: Callable[[Admin | Failure], None]) -> None:
         """As `delete_buckets`, for clients. It needs every member, so that no later write is lost, and keeps the
-        previous and the staged bucket generation. Unless it fails with `unknown`, a failure has done nothing."""
+        previous and the staged bucket epoch. Unless it fails with `unknown`, a failure has done nothing."""
         ...
 
-    def bucket_generation(self, bucket: bytes) -> int:
-        """The id of the bucket's live bucket generation. It changes when the bucket is deleted or replaced."""
+    def bucket_epoch(self, bucket: bytes) -> int:
+        """The id of the bucket's live bucket epoch. It changes when the bucket is deleted or replaced."""
         ...
 
     def delete_buckets(
@@ -418,21 +418,21 @@ class ClusterAdmin(Protocol):
     ) -> None:
         """Delete all keys of these buckets with one decision of a majority; `ALL_BUCKETS` names all. Their properties
         stay, and so do read-only buckets. Fails with `caller` if it names one of these, or if
-        `bucket_generation` is not `if_live`. Without `force`, it fails with `unavailable` if the members out of reach
+        `bucket_epoch` is not `if_live`. Without `force`, it fails with `unavailable` if the members out of reach
         could acknowledge a write."""
         ...
 
-    def change_bucket_generation(
+    def change_bucket_epoch(
         self,
         bucket: bytes,
-        step: BucketGenerationStep,
+        step: BucketEpochStep,
         staged: int,
         reply: Callable[[Admin | Failure], None],
         force: bool = False,
     ) -> None:
         """Take a step in replacing a bucket, or `ALL_BUCKETS`. The document has the ids `live`, `previous`, `staged`.
 
-        `stage` begins an empty bucket generation. `swap` makes it live and `cancel` drops it, if its id is `staged`.
+        `stage` begins an empty bucket epoch. `swap` makes it live and `cancel` drops it, if its id is `staged`.
         `rollback` swaps the live and the previous one, and `prune` drops the previous one. A rollback takes `staged`
         as a condition, unless it is 0: the ring version of the bucket's last change. `force`: as in `delete_buckets`.
         """

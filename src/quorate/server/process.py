@@ -410,7 +410,7 @@ class NodeProcess:
         if self._compactor is not None:
             resp.compactions = self._compactor
             node.sweep.on_pass = self._compactor.on_sweep
-            self._compactor.start(lambda: node.fence.broken)
+            self._compactor.start(lambda: node.read_only_mode.broken)
 
     def _make_backups(self, node: Node, scheduler: LoopScheduler) -> BackupService | None:
         if self._store is None:

@@ -19,7 +19,7 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.cli.output.tables import show_table, table_of
 from quorate_testing.cli.sim_batch import simulate
 from quorate_testing.cli.sim_story import shrink_and_tell, tell
-from quorate_testing.sim.cell_client import CLIENTS_MAX
+from quorate_testing.sim.element_client import CLIENTS_MAX
 from quorate_testing.sim.faults.kinds import ALL_KINDS, KINDS
 from quorate_testing.sim.mixed.features import FEATURES
 from quorate_testing.sim.mutants.registry import mutants

@@ -128,7 +128,7 @@ class World:
         """Do all nodes serve, and use each other?"""
         for number, machine in self.machines.items():
             node = machine.node
-            if node is None or node.fence.reason or not node.serves:
+            if node is None or node.read_only_mode.reason or not node.serves:
                 return False
             if not all(node.reachable(other) for other in self.machines if other != number):
                 return False
@@ -153,15 +153,15 @@ class World:
         """Holder → home → how many hints."""
         nodes = {number: machine.node for number, machine in self.machines.items()}
         return {
-            number: {home: count.hints for home, count in node.storage.hints.by_home.items()}
+            number: {home: count.hints for home, count in node.storage.hints.by_replica.items()}
             for number, node in nodes.items()
-            if node is not None and node.storage.hints.by_home
+            if node is not None and node.storage.hints.by_replica
         }
 
     def _expect_service(self, when: str) -> None:
         if not self.wait_until(self.whole, WHOLE_LIMIT_MS):
             reasons = {
-                number: "down" if machine.node is None else machine.node.fence.reason or machine.node.lacking()
+                number: "down" if machine.node is None else machine.node.read_only_mode.reason or machine.node.lacking()
                 for number, machine in self.machines.items()
             }
             self.faults.add(f"not all nodes serve {when}: {reasons}")

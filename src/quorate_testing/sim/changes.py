@@ -382,7 +382,7 @@ class Changes:
     def _down_again(self, number: int) -> None:
         machine = self._cluster.machines[number]
         if machine.up:
-            refused = machine.node is not None and bool(machine.node.fence.reason)
+            refused = machine.node is not None and bool(machine.node.read_only_mode.reason)
             self._count("revive", "refused" if refused else "alone")
             self._cluster.kill(number)
 

@@ -19,7 +19,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.dotted_version_vectors import without_unread_strings
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
-from quorate.node.store import KeysPage, KeysRequest, LifetimeRequest, LifetimeResult
+from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
 from quorate_testing.sim.history import Ack, ListEntry, ReadEntry, Source, WriteEntry
 from quorate_testing.sim.random_streams import SeededRng
 
@@ -37,8 +37,8 @@ BURST_INTERVAL_US: Final = 100_000
 LIST_SHARE = 0.01
 TTL_MAX_MS = 6_000
 
-Request = GetRequest | PutRequest | KeysRequest | LifetimeRequest
-Result = GetResult | PutResult | KeysPage | LifetimeResult | Failure
+Request = GetRequest | PutRequest | KeysRequest | ExpiryRequest
+Result = GetResult | PutResult | KeysPage | ExpiryResult | Failure
 
 Answered = WriteEntry | ReadEntry | None
 """The own put, or the read, that an answer with a context was given to."""

@@ -93,7 +93,7 @@ class Machine:
     @property
     def serves(self) -> bool:
         """Does its process take requests, writes too?"""
-        return self.ready and self.node is not None and not self.node.fence.reason
+        return self.ready and self.node is not None and not self.node.read_only_mode.reason
 
     def is_emptied(self) -> bool:
         if self.emptied and self.up and self.ready and self.node is not None:
@@ -153,7 +153,7 @@ class Cluster:
         self.copies = Copies(
             self._disks,
             read=self.rings.replicas,
-            keepers=self.rings.keepers,
+            all_replicas=self.rings.all_replicas,
             staying=self.rings.staying,
             region_of=lambda number: self.machines[number].own.region,
             synced=defaults.durability == "fsync",
@@ -406,14 +406,14 @@ class Cluster:
             machine.forgetful = False
         return not machine.forgetful
 
-    def filling(self) -> dict[int, int]:
+    def bootstrap(self) -> dict[int, int]:
         """Member → how many partitions it is still being filled with, or 1 if it is fenced; others are left out."""
         found: dict[int, int] = {}
         for number in self.awaited():
             machine = self.machines[number]
             node = machine.node if machine.node is not None else None
-            if node is not None and (node.filling.partitions or node.fence.reason):
-                found[number] = max(1, len(node.filling.partitions))
+            if node is not None and (node.bootstrap.partitions or node.read_only_mode.reason):
+                found[number] = max(1, len(node.bootstrap.partitions))
         return found
 
     # Clocks.
@@ -462,9 +462,9 @@ class Cluster:
         """Who keeps a key by the ring that this member goes by."""
         node = self.machines[number].node
         if node is None:
-            return self.rings.homes(stored_key)
+            return self.rings.write_replicas(stored_key)
         partition, bucket, _ = split_storage_key(stored_key)
-        return node.view.bucket(bucket).placements[partition].keepers
+        return node.view.bucket(bucket).placements[partition].all_replicas
 
     @property
     def ring(self) -> StagedRing:

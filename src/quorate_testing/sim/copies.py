@@ -30,18 +30,18 @@ class Copies:
         self,
         disks: Mapping[int, Disk],
         read: Callable[[bytes, str], Container[int]],
-        keepers: Callable[[bytes, str], Container[int]],
+        all_replicas: Callable[[bytes, str], Container[int]],
         synced: bool,
         staying: Callable[[bytes], Container[int]],
         region_of: Callable[[int], str] = lambda member: "",
     ) -> None:
         """`synced`: only what has been synced is durable. `read`: who is read by the newest ring, for the clients of a
-        region; `keepers`: who keeps a key by any ring by which a write may have been acknowledged, in all regions or
-        for the clients of one; `staying`: whose records can be relied on."""
+        region; `all_replicas`: who keeps a key by any ring by which a write may have been acknowledged, in all regions
+        or for the clients of one; `staying`: whose records can be relied on."""
         self._region_of = region_of
         self._disks = disks
         self._read = read
-        self._keepers = keepers
+        self._keepers = all_replicas
         self._staying = staying
         self._synced = synced
         self._clocks: dict[tuple[bytes, bytes], VersionVector] = {}
@@ -65,9 +65,9 @@ class Copies:
             for member in self._disks
             if any(covers(clock, dot) for clock in self._durable_hints(member, stored_key, region))
         ]
-        keepers = self._keepers(stored_key, region)
+        all_replicas = self._keepers(stored_key, region)
         taken_over = {home for home, clock in self.redirected.get(stored_key, ()) if covers(clock, dot)} - {*holders}
-        return len({*hinting, *(member for member in holders if member in keepers)}) + len(taken_over)
+        return len({*hinting, *(member for member in holders if member in all_replicas)}) + len(taken_over)
 
     def home_knows(self, home: int, stored_key: bytes, clock: VersionVector) -> bool:
         """Does the replica `home` durably hold all of `clock`?"""

@@ -51,7 +51,7 @@ class FenceCheck:
             if process.paused_until_us > since_us:
                 self._expect(machine, incarnation, max(process.paused_until_us, self._cluster.loop.now_us), error)
                 return
-            reason = machine.node.fence.reason if machine.node is not None else ""
+            reason = machine.node.read_only_mode.reason if machine.node is not None else ""
             if any(name in reason for name in NAMES_OF_THE_DISK):
                 self.fenced += 1
                 return

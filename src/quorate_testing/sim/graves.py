@@ -169,18 +169,18 @@ class Graves:
             return  # It may have held a write that was never decided. What was is judged by `check_registers`.
         # It may have asked under one ring, and go by the next: whoever is new there gets it from the others.
         late = self.homes_of_late(member, key)
-        lacking = [self._ignorant(member, key, old.clock, homes) for homes in late]
-        minorities = [(len(homes) - 1) // 2 if self.has_left(member) else 0 for homes in late]
+        lacking = [self._ignorant(member, key, old.clock, write_replicas) for write_replicas in late]
+        minorities = [(len(write_replicas) - 1) // 2 if self.has_left(member) else 0 for write_replicas in late]
         if all(len(those) > minority for those, minority in zip(lacking, minorities, strict=True)):
             message = f"n{member}, which keeps it no more, removed {key!r} with {old.clock}; others know {lacking}"
             self.violations.append(Violation("stray", message))
 
     def _ignorant(
-        self, member: int, key: bytes, clock: VersionVector, homes: tuple[int, ...]
+        self, member: int, key: bytes, clock: VersionVector, write_replicas: tuple[int, ...]
     ) -> list[tuple[int, VersionVector]]:
-        """Those of `homes` that neither know `clock` nor have removed what they knew, with what they know."""
+        """Those of `write_replicas` that neither know `clock` nor have removed what they knew, with what they know."""
         found = []
-        for other in homes:
+        for other in write_replicas:
             known = self._known(other, key) if other != member else None
             if known is not None and not descends(join(known, self._removed_by.get((other, key), {})), clock):
                 found.append((other, known))

@@ -33,7 +33,7 @@ class Ack(msgspec.Struct):
     invoked_us: int
     completed_us: int
     clock: VersionVector
-    homes: int = 0
+    write_replicas: int = 0
     """How many replicas held it durably at that moment, whatever was asked for."""
 
 
@@ -162,7 +162,7 @@ class History(msgspec.Struct):
 
 def _from_elsewhere(write: WriteEntry) -> WriteEntry:
     """`write` as another region has it, if its bucket has w=each: on a majority, whatever the writer asked for."""
-    acks = [msgspec.structs.replace(ack, homes=0) for ack in write.acks]
+    acks = [msgspec.structs.replace(ack, write_replicas=0) for ack in write.acks]
     return msgspec.structs.replace(write, w=min(write.w, MAJORITY), acks=acks, session=0)
 
 

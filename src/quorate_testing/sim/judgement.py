@@ -13,10 +13,10 @@ from quorate.dynamo.versions.record import Record
 from quorate.node.pages.layout import unpaged
 from quorate.storage.envelope import unpack
 from quorate_testing.sim import checkers
-from quorate_testing.sim.cell_client import BUCKET_CELLS, check_cells
 from quorate_testing.sim.changes import Changes
 from quorate_testing.sim.changing_check import check_changing_buckets
 from quorate_testing.sim.cluster import Cluster, Machine
+from quorate_testing.sim.element_client import BUCKET_ELEMENTS, check_elements
 from quorate_testing.sim.graves import dead_since_ms
 from quorate_testing.sim.history import History, Violation, WriteEntry
 from quorate_testing.sim.keeper import check_lifetimes
@@ -64,7 +64,7 @@ class Judge:
         workload = self._workload
         return [
             (bucket, key) for bucket in workload.buckets for key in dict.fromkeys(workload.keys + workload.cold_keys)
-        ] + [*workload.cell_names, *workload.registers.names]
+        ] + [*workload.element_names, *workload.registers.names]
 
     def unlike(self) -> list[tuple[bytes, bytes]]:
         """The keys whose replicas differ."""
@@ -81,7 +81,7 @@ class Judge:
         """What each replica holds of a key, without its envelope."""
         stored_key = self._cluster.locate(bucket, key)
         bodies: dict[int, bytes | None] = {}
-        for number in self._cluster.rings.homes(stored_key):
+        for number in self._cluster.rings.write_replicas(stored_key):
             stored = self._cluster.stored(number, stored_key)
             try:
                 bodies[number] = None if stored is None else unpack(stored_key, stored)[2]
@@ -96,7 +96,7 @@ class Judge:
             (number, key)
             for number in cluster.awaited()
             for key in cluster.machines[number].disk.keys[Space.DATA]
-            if number not in cluster.rings.homes(key)
+            if number not in cluster.rings.write_replicas(key)
         ]
 
     def dead(self) -> list[tuple[int, bytes]]:
@@ -108,7 +108,7 @@ class Judge:
             for key, stored in self._cluster.machines[number].disk.values[Space.DATA].items()
             if (record := readable_record(key, stored)) is not None
             # A register goes as a whole.
-            and not (record.cells and split_storage_key(key)[1] == BUCKET_REGISTERS)
+            and not (record.elements and split_storage_key(key)[1] == BUCKET_REGISTERS)
             and any(0 < dead_since_ms(sibling) < horizon_ms for sibling in record.siblings)
         ]
 
@@ -144,10 +144,10 @@ class Judge:
         pages = self._cluster.written_pages()
         counted = {
             key: unpaged(pages, finals[key])
-            for key in [self._cluster.locate(*name) for name in self._workload.cell_names]
+            for key in [self._cluster.locate(*name) for name in self._workload.element_names]
         }
-        strict = BUCKET_CELLS in self._choices.strict_buckets
-        self.violations += check_cells(self._workload.cells, counted, strict, self._workload.history)
+        strict = BUCKET_ELEMENTS in self._choices.strict_buckets
+        self.violations += check_elements(self._workload.elements, counted, strict, self._workload.history)
         found, verdicts = check_registers(self._workload.registers)
         self.violations += found
         self.counts.update({f"keys without conflicts: {verdict}": keys for verdict, keys in verdicts.items()})
@@ -156,7 +156,7 @@ class Judge:
         """Judge what is left of one key; returns its final record."""
         cluster, observer = self._cluster, self._observer
         stored_key = cluster.locate(bucket, key)
-        replicas = cluster.rings.homes(stored_key)
+        replicas = cluster.rings.write_replicas(stored_key)
         bodies = self._bodies(bucket, key)
         for number in cluster.awaited():
             if number not in replicas:

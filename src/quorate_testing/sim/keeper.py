@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from quorate.dynamo.versions.record import LIFETIME_CHANGED, Record, Sibling
-from quorate.node.store import LifetimeRequest, LifetimeResult
+from quorate.dynamo.versions.record import EXPIRY_CHANGED, Record, Sibling
+from quorate.node.store import ExpiryRequest, ExpiryResult
 from quorate_testing.sim.history import History, LifetimeEntry, Violation
 from quorate_testing.sim.random_streams import SeededRng
 
@@ -43,7 +43,7 @@ class Keeper:
         ttl_ms = 0 if rng.chance(0.3) else 500 + rng.below(TTL_MAX_MS)
         expiry_ms = workload.cluster.machines[node].clock.wall_ms() + ttl_ms if ttl_ms else 0
         bucket, key = rng.choice(workload.buckets), rng.choice(workload.keys)
-        workload.send(self, node, LifetimeRequest(bucket, key, expiry_ms, 300 + rng.below(700)), None)
+        workload.send(self, node, ExpiryRequest(bucket, key, expiry_ms, 300 + rng.below(700)), None)
 
     def on_answer(
         self,
@@ -54,16 +54,16 @@ class Keeper:
         invoked_us: int,
     ) -> None:
         workload = self._workload
-        assert isinstance(request, LifetimeRequest)
-        if isinstance(result, LifetimeResult):
+        assert isinstance(request, ExpiryRequest)
+        if isinstance(result, ExpiryResult):
             key = workload.cluster.locate(request.bucket, request.key)
             changed = {
-                sibling.dot: sibling.kind // LIFETIME_CHANGED + 1
+                sibling.dot: sibling.kind // EXPIRY_CHANGED + 1
                 for sibling in result.siblings
                 if request.expiry_ms or sibling.expiry_ms
             }
             workload.history.lifetimes.append(LifetimeEntry(key, invoked_us, request.expiry_ms, changed))
-        workload.count("lifetime ok" if isinstance(result, LifetimeResult) else "lifetime unanswered")
+        workload.count("lifetime ok" if isinstance(result, ExpiryResult) else "lifetime unanswered")
         self.think()
 
 
@@ -86,4 +86,4 @@ def check_lifetimes(history: History, storage_key: bytes, final: Record) -> list
 
 
 def _rank(sibling: Sibling) -> tuple[int, bool, int]:
-    return sibling.kind // LIFETIME_CHANGED, sibling.expiry_ms == 0, sibling.expiry_ms
+    return sibling.kind // EXPIRY_CHANGED, sibling.expiry_ms == 0, sibling.expiry_ms

@@ -27,7 +27,7 @@ def check_not_found(
     `excused(key, dot, until_us)`: it may have been collected before that time."""
     acks: dict[bytes, list[tuple[WriteEntry, Ack]]] = {}
     for write in history.writes:
-        acks.setdefault(write.storage_key, []).extend((write, ack) for ack in write.acks if ack.homes)
+        acks.setdefault(write.storage_key, []).extend((write, ack) for ack in write.acks if ack.write_replicas)
     wipes = set(history.wipes_us)
     losses = [time_us for time_us in history.losses_us if time_us not in wipes]
     violations = []
@@ -36,9 +36,9 @@ def check_not_found(
             continue
         damages = history.key_losses_us.get(read.storage_key, [])
         for write, ack in acks.get(read.storage_key, []):
-            if ack.completed_us >= read.invoked_us or read.r + ack.homes <= n:
+            if ack.completed_us >= read.invoked_us or read.r + ack.write_replicas <= n:
                 continue
-            lost = [losses, damages] if ack.homes >= w else [history.losses_us, damages]
+            lost = [losses, damages] if ack.write_replicas >= w else [history.losses_us, damages]
             if any(between(times, ack.invoked_us, read.completed_us) for times in lost):
                 continue
             dots = dots_of(write, ack.clock)
@@ -61,6 +61,6 @@ def _violation(read: ReadEntry, write: WriteEntry, ack: Ack, dot: Dot) -> Violat
     return Violation(
         "N",
         f"a read of {read.storage_key!r} with r={read.r}, from {read.invoked_us} to {read.completed_us} µs, found "
-        f"nothing, and does not know {dot} of write #{write.number}, which {ack.homes} replicas held at "
+        f"nothing, and does not know {dot} of write #{write.number}, which {ack.write_replicas} replicas held at "
         f"{ack.completed_us} µs",
     )

@@ -127,7 +127,7 @@ class Observer:
             acked[actor] = max(acked.get(actor, 0), counter)
 
     def acknowledged_clock(self, key: bytes, clock: VersionVector) -> None:
-        """The same for a write of cells: all that its coordinator knew."""
+        """The same for a write of elements: all that its coordinator knew."""
         self._acked_clocks[key] = join(self._acked_clocks.get(key, {}), clock)
 
     def collected(self, key: bytes, clock: VersionVector) -> None:

@@ -33,7 +33,7 @@ class SimOptions(msgspec.Struct, frozen=True):
     cold_keys: int = 40
     """In each bucket, used seldom."""
     cell_clients: int = 0
-    """More clients, which use counters, hashes and sets (`cell_client.py`). 0: the seed chooses, mostly none."""
+    """More clients, which use counters, hashes and sets (`element_client.py`). 0: the seed chooses, mostly none."""
     register_clients: int = 0
     """More clients, which use a bucket without conflicts (`register_client.py`). 0: none."""
     regions: int = 0
@@ -45,13 +45,13 @@ class SimOptions(msgspec.Struct, frozen=True):
     workload: Literal["storage", "mixed", "transactions", "buckets", "tables"] = "storage"
     """`storage`: plain puts and gets under every fault. `mixed`: all features, judged by the model (`mixed`).
     `transactions`: several keys at once, under every fault (`transactions`). `buckets`: deletes, loads and rollbacks
-    (`bucket_generations`). `tables`: DynamoDB's API, indexes and change feeds (`tables`)."""
+    (`bucket_epochs`). `tables`: DynamoDB's API, indexes and change feeds (`tables`)."""
     features: tuple[str, ...] = ()
     """Of the mixed workload; empty: the seed chooses."""
     level: int = 0
     """The cluster's feature level; 0: the highest."""
     small_pages: bool = False
-    """Collections get pages of about two cells (`pages.py`)."""
+    """Collections get pages of about two elements (`pages.py`)."""
 
 
 class Outcome(msgspec.Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""Paged collections in the simulator. With `--small-pages`, nearly every collection has pages of about two cells."""
+"""Paged collections in the simulator. With `--small-pages`, nearly every collection has pages of about two elements."""
 
 from __future__ import annotations
 
@@ -48,11 +48,11 @@ def paging(options: NodeOptions, small_pages: bool) -> NodeOptions:
     return replace(options, page_fanout=_SMALL_FANOUT) if small_pages else options
 
 
-def with_all_cells(pages: PageSet, result: GetResult) -> GetResult:
+def with_all_elements(pages: PageSet, result: GetResult) -> GetResult:
     if result.collection is None or not result.collection.is_paged:
         return result
     return replace(
-        result, collection=replace(result.collection, cells=tuple(PagedMembers(pages, result.collection).each()))
+        result, collection=replace(result.collection, elements=tuple(PagedMembers(pages, result.collection).each()))
     )
 
 

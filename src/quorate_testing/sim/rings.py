@@ -1,7 +1,7 @@
 """The rings of a simulated cluster, as its nodes come to go by them: which is the newest, and who counts by which.
 
-What is judged while memberships change is judged by more than one ring, since a coordinator may go by an older one
-than the newest: a copy that was counted under any ring of late counts (`keepers`), but only copies on members that stay
+What is judged while memberships change is judged by more than one ring, since a coordinator may go by an older one than
+the newest: a copy that was counted under any ring of late counts (`all_replicas`), but only copies on members that stay
 are relied on when a fault asks whether it may take a disk (`staying`).
 
 It checks on the way what nodes must never do: go by two rings of one version, or by an older one again.
@@ -52,7 +52,7 @@ class KnownRing(msgspec.Struct):
     def homes_by_region(self, stored_key: bytes) -> list[tuple[int, ...]]:
         """Who keeps a key by this ring, in each region that does."""
         placement = self.placement(stored_key)
-        return [placement.homes, *placement.far]
+        return [placement.write_replicas, *placement.far]
 
     def quorum(self, stored_key: bytes) -> Quorum:
         """n, r and w of the key's bucket."""
@@ -110,8 +110,8 @@ class Rings:
 
     def homes_without(self, number: int, stored_key: bytes) -> list[tuple[int, ...]]:
         """Who keeps a key by each ring of late by which this member does not."""
-        found = [known.placement(stored_key).keepers for known in self.recent()]
-        return [homes for homes in found if number not in homes]
+        found = [known.placement(stored_key).all_replicas for known in self.recent()]
+        return [write_replicas for write_replicas in found if number not in write_replicas]
 
     def _learn(self, value: RingValue) -> None:
         metadata = of_value(value)
@@ -143,16 +143,16 @@ class Rings:
         """Who is read, by the newest ring, where clients of `region` use a key."""
         return self.newest.placement(stored_key, region).replicas
 
-    def homes(self, stored_key: bytes) -> tuple[int, ...]:
+    def write_replicas(self, stored_key: bytes) -> tuple[int, ...]:
         """Who keeps a key, in all regions, by the newest ring."""
-        return self.newest.placement(stored_key).keepers
+        return self.newest.placement(stored_key).all_replicas
 
-    def keepers(self, stored_key: bytes, region: str = "") -> dict[int, bool]:
+    def all_replicas(self, stored_key: bytes, region: str = "") -> dict[int, bool]:
         """Who keeps a key by any ring of late: in all regions, or for the clients of `region`."""
         found: dict[int, bool] = {}
         for known in self.recent():
             placement = known.placement(stored_key, region)
-            found.update(dict.fromkeys(placement.homes if region else placement.keepers, True))
+            found.update(dict.fromkeys(placement.write_replicas if region else placement.all_replicas, True))
         return found
 
     def staying(self, stored_key: bytes) -> list[int]:
@@ -168,8 +168,12 @@ class Rings:
         found: list[list[int]] = []
         for known in self.recent():
             regions = known.homes_by_region(stored_key)
-            found += [[member for member in homes if member != home] for homes in regions if home in homes]
-            if any(home in homes for homes in regions):
+            found += [
+                [member for member in write_replicas if member != home]
+                for write_replicas in regions
+                if home in write_replicas
+            ]
+            if any(home in write_replicas for write_replicas in regions):
                 found.append([home])
             elif len(regions) == 1:
                 found.append(list(regions[0]))

@@ -59,7 +59,7 @@ HANDOFF_LIMIT_MS = 15_000
 """Within this time after the cluster is whole, all hints are home."""
 TREES_LIMIT_MS = 5_000
 """Within this time after the cluster is whole, all hash trees are ready."""
-FILLING_LIMIT_MS = 90_000
+BOOTSTRAP_LIMIT_MS = 90_000
 """Within this time after all hints are home, every node serves all that it replicates."""
 VOTES_LIMIT_MS = 60_000
 """Within this time after that, all replicas of keys without conflicts vote."""
@@ -148,7 +148,7 @@ class Simulation:
             availability=availability,
             skewed=choices.skewed,
             large_values=choices.large_values,
-            keepers=choices.keepers,
+            all_replicas=choices.all_replicas,
             cell_clients=choices.cell_clients,
             register_clients=choices.register_clients,
             changing=choices.changing,
@@ -273,8 +273,8 @@ class Simulation:
         if not self.wait_until(lambda: not self.cluster.copies.hints_left(), HANDOFF_LIMIT_MS):
             left = self.cluster.copies.hints_left()
             self._violated("hint", f"hints stay where they are (member: hints): {left}")
-        if not self.wait_until(lambda: not self.cluster.filling(), FILLING_LIMIT_MS, REPAIR_STEP_MS):
-            message = f"stores stay empty or fenced (member: partitions): {self.cluster.filling()}"
+        if not self.wait_until(lambda: not self.cluster.bootstrap(), BOOTSTRAP_LIMIT_MS, REPAIR_STEP_MS):
+            message = f"stores stay empty or fenced (member: partitions): {self.cluster.bootstrap()}"
             self._violated("heal", message)
         if not self.wait_until(self.judge.alike, REPAIR_LIMIT_MS, REPAIR_STEP_MS):
             self._violated("C", f"replicas differ, and nothing repairs them: {self.judge.unlike()}")
@@ -316,7 +316,7 @@ class Simulation:
         def remaining() -> list[int]:
             departed = [one.number for one in cluster.ring.departed]
             gone = [(number, machine.node) for number, machine in cluster.machines.items() if number in departed]
-            return [n for n, node in gone if node is not None and not node.fence.reason]
+            return [n for n, node in gone if node is not None and not node.read_only_mode.reason]
 
         if not self.wait_until(lambda: not behind() and not self.changes.moved(), RING_LIMIT_MS):
             message = f"{behind()} do not go by version {cluster.ring.version}, or {self.changes.moved()} have moved"
@@ -377,7 +377,7 @@ class Simulation:
         targets = self.cluster.rings.targets(home, stored_key)
         if self.cluster.machines[member].gone:
             # Whoever has left does not wait for homes that are away: those that can be reached take what it keeps.
-            targets += [[keeper] for keeper in self.cluster.rings.keepers(stored_key)]
+            targets += [[keeper] for keeper in self.cluster.rings.all_replicas(stored_key)]
         if not any(all(self._hold(target, stored_key, clock) for target in wanted) for wanted in targets):
             message = f"n{member} removed its hint of {stored_key!r} for n{home}, and {targets} do not hold it: {clock}"
             self._violated("hint", message)

@@ -12,8 +12,8 @@ import msgspec
 from quorate.base.limits import KIB, MIB
 from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings, BucketTable, Durability, copies_for
-from quorate_testing.sim.cell_client import BUCKET_CELLS
-from quorate_testing.sim.cell_client import CLIENTS_MAX as CELL_CLIENTS_MAX
+from quorate_testing.sim.element_client import BUCKET_ELEMENTS
+from quorate_testing.sim.element_client import CLIENTS_MAX as ELEMENT_CLIENTS_MAX
 from quorate_testing.sim.faults.kinds import MEMBERSHIP, PROPERTIES, enabled
 from quorate_testing.sim.layout import REGIONS, Layout
 from quorate_testing.sim.options import SimOptions
@@ -31,7 +31,7 @@ PARTITIONS: tuple[int, ...] = (16, 32, 32, 64)
 MEMBERS_ON_SHARED_HOSTS_MIN = 5
 """With fewer members, two on each host, there were not as many hosts as replicas."""
 NODES: tuple[int, ...] = (3, 4, 5, 5, 5, 6, 7)
-CELLS_SHARE = 0.2
+ELEMENTS_SHARE = 0.2
 """Of the seeds that have clients which count and change sets, if the options do not ask for them."""
 BURSTS_SHARE = 0.3
 """Of the seeds in which requests come in bursts, and even a single one makes a batch."""
@@ -70,7 +70,7 @@ class Choices(msgspec.Struct, frozen=True):
     skewed: bool
     """Are some keys used more often than others?"""
     large_values: bool
-    keepers: int
+    all_replicas: int
     """Clients that change lifetimes."""
     layout: Layout
     cell_clients: int = 0
@@ -105,10 +105,10 @@ def choose(streams: Streams, options: SimOptions) -> Choices:
     regions, distances_ms = _regions(streams.stream("options", "regions"), options)
     changing, grows = _changing(streams, options, bool(regions))
     strict += tuple(bucket for bucket in changing if bucket == BUCKET_CHANGING)
-    of_cells = streams.stream("options", "cells")
-    cell_clients = 1 + of_cells.below(CELL_CLIENTS_MAX) if of_cells.chance(CELLS_SHARE) else 0
-    strict += (BUCKET_CELLS,) if of_cells.chance(0.5) else ()
-    last_write_wins += (BUCKET_CELLS,) if of_cells.chance(0.3) else ()
+    of_elements = streams.stream("options", "cells")
+    cell_clients = 1 + of_elements.below(ELEMENT_CLIENTS_MAX) if of_elements.chance(ELEMENTS_SHARE) else 0
+    strict += (BUCKET_ELEMENTS,) if of_elements.chance(0.5) else ()
+    last_write_wins += (BUCKET_ELEMENTS,) if of_elements.chance(0.3) else ()
     nodes = 1 if grows else sum(regions) or nodes
     layout = _layout(streams.stream("options", "layout"), nodes)
     if regions:
@@ -128,7 +128,7 @@ def choose(streams: Streams, options: SimOptions) -> Choices:
         clients=options.clients or clients,
         skewed=of_clients.chance(0.3),
         large_values=of_clients.chance(0.25),
-        keepers=int(of_clients.chance(0.4)),
+        all_replicas=int(of_clients.chance(0.4)),
         layout=layout,
         cell_clients=options.cell_clients or cell_clients,
         register_clients=options.register_clients,

@@ -1,7 +1,7 @@
 """How a transcript tells of requests, answers and messages: what a person needs to follow one key, and nothing else.
 
 A dot is `n3/417:2`, the second event of an actor of n3, whose epoch ends in 417. A clock is the last dot of each actor
-in braces. A record is its siblings in brackets; `†` is a tombstone. Cells of a typed value follow as `<name@dot>`.
+in braces. A record is its siblings in brackets; `†` is a tombstone. Elements of a typed value follow as `<name@dot>`.
 Times, ids and versions of the ring that every message carries are left out, but for an id's last digits, by which a
 reply is found.
 """
@@ -32,27 +32,27 @@ from quorate.node.crdt.changes import (
     IF_ABSENT,
     IF_PRESENT,
     IF_UNCHANGED,
-    KEEP_LIFETIME,
+    KEEP_EXPIRY,
     PATCH,
     RAISE,
     RELEASE,
     REMOVE,
     REMOVE_SEEN,
     RESCORE,
-    SWAP_LIFETIME,
+    SWAP_EXPIRY,
     WITHDRAW,
     Change,
 )
 from quorate.node.messages import Message
-from quorate.node.store import KeysPage, KeysRequest, LifetimeRequest, LifetimeResult
+from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
 
 FIELD_LENGTH_MAX = 60
 ID_DIGITS = 1_000_000
 _ACTIONS = {ASSIGN: "assign", REMOVE: "remove", ADD: "add", RAISE: "raise", CLEAR: "clear"}
 _ACTIONS.update({EXCHANGE: "exchange", WITHDRAW: "withdraw", REMOVE_SEEN: "remove seen"})
 _ACTIONS.update({CLAIM_SOURCE: "claim source", CLAIM_TARGET: "claim target", RELEASE: "release"})
-_ACTIONS.update({PATCH: "patch", KEEP_LIFETIME: "keep lifetime"})
-_ACTIONS.update({SWAP_LIFETIME: "swap lifetime", GET_AND_EXPIRE: "get and expire", RESCORE: "rescore"})
+_ACTIONS.update({PATCH: "patch", KEEP_EXPIRY: "keep lifetime"})
+_ACTIONS.update({SWAP_EXPIRY: "swap lifetime", GET_AND_EXPIRE: "get and expire", RESCORE: "rescore"})
 _CONDITIONS = {IF_ABSENT: "if absent", IF_PRESENT: "if present", IF_UNCHANGED: "if unchanged"}
 _UNTOLD = frozenset(
     {
@@ -73,7 +73,7 @@ _UNTOLD = frozenset(
 """What is told in another way, or not at all."""
 
 
-def describe_request(request: GetRequest | PutRequest | KeysRequest | LifetimeRequest) -> str:
+def describe_request(request: GetRequest | PutRequest | KeysRequest | ExpiryRequest) -> str:
     """What a client asks."""
     within = f"within {request.timeout_ms} ms"
     if isinstance(request, KeysRequest):
@@ -81,7 +81,7 @@ def describe_request(request: GetRequest | PutRequest | KeysRequest | LifetimeRe
     name = f"{_text(request.bucket)}:{_text(request.key)}"
     if isinstance(request, GetRequest):
         return f"GET {name}{f' r={request.r}' if request.r else ''}  {within}"
-    if isinstance(request, LifetimeRequest):
+    if isinstance(request, ExpiryRequest):
         return f"EXPIRE {name} {f'at {request.expiry_ms}' if request.expiry_ms else 'never'}  {within}"
     parts = ["DELETE" if request.delete else "CHANGE" if request.changes else "PUT", name]
     parts += [_describe_change(change) for change in request.changes]
@@ -98,7 +98,7 @@ def describe_request(request: GetRequest | PutRequest | KeysRequest | LifetimeRe
     return f"{' '.join(parts)}  {within}"
 
 
-def describe_result(result: GetResult | PutResult | KeysPage | LifetimeResult | Failure) -> str:
+def describe_result(result: GetResult | PutResult | KeysPage | ExpiryResult | Failure) -> str:
     """What a client, or a node that forwarded its request, is told."""
     if isinstance(result, GetResult):
         return f"FOUND {describe_siblings(result.siblings)} {describe_clock(result.context.clock)}"
@@ -110,7 +110,7 @@ def describe_result(result: GetResult | PutResult | KeysPage | LifetimeResult | 
         return f"DONE{outcomes} {describe_clock(result.context.clock)}{several}"
     if isinstance(result, KeysPage):
         return f"LISTED {len(result.keys)} keys{', and there are more' if result.cursor else ''}"
-    if isinstance(result, LifetimeResult):
+    if isinstance(result, ExpiryResult):
         return f"CHANGED {describe_siblings(result.siblings)}"
     missing = f" (no answer: {', '.join(result.missing)})" if result.missing else ""
     return f"{'UNKNOWN' if result.kind == 'unknown' else f'NOT DONE, {result.kind}'}: {result.message}{missing}"
@@ -152,10 +152,10 @@ def describe_body(body: bytes) -> str:
         record = decode_register(body)
     except (QuorateError, ValueError):
         return f"{len(body)} bytes"
-    cells = [f"{_text(cell.name)}@{_dot(cell.actor, cell.counter)}" for cell in record.cells]
-    cells = [f"<{' '.join(cells)}>"] if cells else []
+    elements = [f"{_text(element.name)}@{_dot(element.actor, element.counter)}" for element in record.elements]
+    elements = [f"<{' '.join(elements)}>"] if elements else []
     ballot = [_ballot(record.ballot)] if record.ballot != NO_BALLOT else []
-    return " ".join([describe_siblings(record.siblings), *cells, describe_clock(record.clock), *ballot])
+    return " ".join([describe_siblings(record.siblings), *elements, describe_clock(record.clock), *ballot])
 
 
 def _describe_change(change: Change) -> str:

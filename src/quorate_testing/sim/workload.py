@@ -21,12 +21,12 @@ from quorate.dynamo.quorum.requests import GetRequest, PutRequest
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import Dot, VersionVector
 from quorate.dynamo.versions.version_vectors import join
-from quorate.node.store import KeysRequest, LifetimeRequest
+from quorate.node.store import ExpiryRequest, KeysRequest
 from quorate_testing.sim.availability import Availability
-from quorate_testing.sim.cell_client import NAMES as CELL_NAMES
-from quorate_testing.sim.cell_client import CellClient, CellHistory
 from quorate_testing.sim.client import Client, Request, Result
 from quorate_testing.sim.cluster import Cluster
+from quorate_testing.sim.element_client import NAMES as ELEMENT_NAMES
+from quorate_testing.sim.element_client import ElementClient, ElementHistory
 from quorate_testing.sim.faults.scene import Stakes
 from quorate_testing.sim.history import History, Violation, WriteEntry
 from quorate_testing.sim.keeper import Keeper
@@ -58,7 +58,7 @@ PATIENCE_MS = 150
 
 _encode = msgspec.msgpack.Encoder().encode
 
-AnyClient = Client | Keeper | CellClient | RegisterClient
+AnyClient = Client | Keeper | ElementClient | RegisterClient
 
 
 class Attempt:
@@ -116,16 +116,16 @@ class Workload:
         availability: Availability | None,
         skewed: bool = False,
         large_values: bool = False,
-        keepers: int = 0,
+        all_replicas: int = 0,
         cell_clients: int = 0,
         register_clients: int = 0,
         changing: tuple[bytes, ...] = (),
         every_region: tuple[bytes, ...] = (),
     ) -> None:
         """`keys`, `cold_keys`: how many of each in each bucket. `skewed`: the first of them are used more often.
-        `large_values`: a few are so large that they do not fit into one frame with others.
-        `keepers`: clients that change lifetimes. `changing`: buckets whose r and w change, so that all requests take
-        what the bucket says. `every_region`: buckets with w=each."""
+        `large_values`: a few are so large that they do not fit into one frame with others. `all_replicas`: clients that
+        change lifetimes. `changing`: buckets whose r and w change, so that all requests take what the bucket says.
+        `every_region`: buckets with w=each."""
         self.cluster = cluster
         self.bursts = cluster.options.batch_requests_min == 1
         """Clients act at the same moments, and mostly ask the same node."""
@@ -144,10 +144,10 @@ class Workload:
         """Those in use all the time; one that stands there several times is used as many times as often."""
         self._sizes = streams.stream("workload", "sizes") if large_values else None
         self.cold_keys = [b"cold%d" % number for number in range(cold_keys)]
-        self.cells = CellHistory()
-        self.cell_names = CELL_NAMES if cell_clients else []
+        self.elements = ElementHistory()
+        self.element_names = ELEMENT_NAMES if cell_clients else []
         self.registers = RegisterHistory(streams.stream("registers").choice(TURNS_MS))
-        self._clients = self._made_clients(streams, clients, keepers, cell_clients)
+        self._clients = self._made_clients(streams, clients, all_replicas, cell_clients)
         first = len(self._clients) + 1
         self._clients += [
             RegisterClient(number, self, streams.stream("register", number - first))
@@ -158,18 +158,18 @@ class Workload:
         self._attempts = 0
         cluster.on_death = self._on_death
 
-    def _made_clients(self, streams: Streams, clients: int, keepers: int, cell_clients: int) -> list[AnyClient]:
+    def _made_clients(self, streams: Streams, clients: int, all_replicas: int, cell_clients: int) -> list[AnyClient]:
         pace = streams.stream("workload").choice(PACES)
         made: list[AnyClient] = [
             Client(number, self, streams.stream("client", number), pace) for number in range(1, clients + 1)
         ]
         made += [
             Keeper(number, self, streams.stream("keeper", number))
-            for number in range(clients + 1, clients + 1 + keepers)
+            for number in range(clients + 1, clients + 1 + all_replicas)
         ]
-        first = clients + keepers + 1
+        first = clients + all_replicas + 1
         made += [
-            CellClient(first + place, place, self, streams.stream("cells", place)) for place in range(cell_clients)
+            ElementClient(first + place, place, self, streams.stream("cells", place)) for place in range(cell_clients)
         ]
         return made
 
@@ -307,8 +307,8 @@ class Workload:
                 store.get(request, reply)
             elif isinstance(request, KeysRequest):
                 store.keys(request, reply)
-            elif isinstance(request, LifetimeRequest):
-                store.change_lifetime(request, reply)
+            elif isinstance(request, ExpiryRequest):
+                store.change_expiry(request, reply)
             elif loop.now_us - attempt.invoked_us > request.timeout_ms * 1000:
                 # As the server does, since the Python clients say when they have sent a write.
                 reply(Failure("unavailable", "the write was on its way for longer than its time limit"))
@@ -337,7 +337,9 @@ class Workload:
             quorum = entry.w >= self.cluster.defaults.w and entry.region in self.cluster.rings.newest.joints
             count = self.cluster.copies.count
             copies = max(count(entry.storage_key, dot, entry.strict, quorum, entry.region) for dot in dots)
-            entry.acks[-1].homes = max(count(entry.storage_key, dot, True, region=entry.region) for dot in dots)
+            entry.acks[-1].write_replicas = max(
+                count(entry.storage_key, dot, True, region=entry.region) for dot in dots
+            )
             if copies + self.cluster.still_damaged(entry.storage_key) < max(1, entry.w):
                 message = f"write #{entry.number} of {entry.storage_key!r} is acknowledged with w={entry.w} and has"
                 self.violations.append(Violation("W", f"{message} {copies} durable copies of its dots {dots}"))
@@ -366,7 +368,7 @@ class Workload:
             for actor, counter in observer.dots_of(write) if write.attempts_open else ():
                 clock = clocks.setdefault(write.storage_key, {})
                 clock[actor] = max(clock.get(actor, 0), counter)
-        for key in self.cells.under_way.values():
+        for key in self.elements.under_way.values():
             for member in self.cluster.machines:
                 clocks[key] = join(clocks.get(key, {}), self.cluster.copies.knows(member, key))
         return clocks

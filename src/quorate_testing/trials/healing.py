@@ -91,8 +91,8 @@ async def _hints(cluster: RealCluster) -> str:
     """Who keeps hints for whom; empty if nobody does."""
     kept = []
     for node in cluster.nodes.values():
-        homes = (await report(cluster, node))["hints"]["homes"]
-        kept += [f"{node.name} keeps {count['hints']} for {home}" for home, count in homes.items()]
+        write_replicas = (await report(cluster, node))["hints"]["homes"]
+        kept += [f"{node.name} keeps {count['hints']} for {home}" for home, count in write_replicas.items()]
     return ", ".join(kept)
 
 

@@ -437,10 +437,10 @@ def test_removed_members_do_not_hand_over_deleted_values() -> None:
 def test_a_removed_member_may_hand_over_its_writes_however_late_it_returns() -> None:
     """However late that is: its last writes may be nowhere else."""
     cluster = MembershipCluster(5)
-    homes, _ = cluster.preference_list(b"k")
-    holder, other = homes[0], homes[1]
+    write_replicas, _ = cluster.preference_list(b"k")
+    holder, other = write_replicas[0], write_replicas[1]
     cluster.cut(holder, other)
-    cluster.cut(holder, homes[2])
+    cluster.cut(holder, write_replicas[2])
     assert isinstance(cluster.put(holder, b"k", b"v", w=1, strict=True), PutResult)
     cluster.kill(holder)
     cluster.begin(other, MembershipChange("leave", f"n{holder}", stopped=True))

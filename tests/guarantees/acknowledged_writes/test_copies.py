@@ -78,7 +78,7 @@ def assert_joint_placed(ring: StagedRing) -> None:
         for replicas in (placement.replicas, *placement.sides):
             assert len(set(replicas)) == len(replicas), f"partition {partition} has a member twice: {replicas}"
         assert placement.replicas in placement.sides
-        assert sorted((*placement.homes, *placement.fallbacks)) == everybody
+        assert sorted((*placement.write_replicas, *placement.fallbacks)) == everybody
         for side, replicas in zip(sides, placement.sides, strict=True) if placement.changing else ():
             assert len(replicas) == min(N, len(side.members))
             assert set(replicas) <= {member.number for member in side.members}, "nobody stands for the other side"

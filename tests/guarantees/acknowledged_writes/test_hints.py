@@ -24,10 +24,10 @@ from tests.unit.small_cluster import SmallCluster, founding, member
 @pytest.mark.parametrize("while_the_holder_is_down", [True, False])
 def test_a_restarted_holder_hands_over_without_traffic(while_the_holder_is_down: bool) -> None:
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(b"k")
-    home, holder = homes[1], fallbacks[0]
+    write_replicas, fallbacks = cluster.preference_list(b"k")
+    home, holder = write_replicas[1], fallbacks[0]
     cluster.kill(home)
-    assert isinstance(cluster.put(homes[0], b"k", b"v", w=3), PutResult)
+    assert isinstance(cluster.put(write_replicas[0], b"k", b"v", w=3), PutResult)
     assert cluster.hints() == {holder: {home: 1}}
     if while_the_holder_is_down:
         cluster.kill(holder)
@@ -42,23 +42,23 @@ def test_a_restarted_holder_hands_over_without_traffic(while_the_holder_is_down:
     cluster.world.run(3_000)
     assert cluster.hints() == {}
     bodies = cluster.bodies(b"k")
-    assert len({bodies[number - 1] for number in homes}) == 1, "all replicas are identical (C)"
+    assert len({bodies[number - 1] for number in write_replicas}) == 1, "all replicas are identical (C)"
     assert bodies[holder - 1] is None
 
 
 def test_a_replica_that_was_only_suspected_gets_its_hints_at_the_next_pass() -> None:
     """No event at all says that the home can be reached: the connection never broke, it was only suspected."""
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(b"k")
-    cluster.muted = {homes[1]}
+    write_replicas, fallbacks = cluster.preference_list(b"k")
+    cluster.muted = {write_replicas[1]}
     for _ in range(3):
-        assert isinstance(cluster.put(homes[0], b"k", b"v", w=3), PutResult)
+        assert isinstance(cluster.put(write_replicas[0], b"k", b"v", w=3), PutResult)
     assert fallbacks[0] in cluster.hints()
     cluster.muted = set()
     cluster.world.run(15_000)
     assert cluster.hints() == {}
     bodies = cluster.bodies(b"k")
-    assert len({bodies[number - 1] for number in homes}) == 1
+    assert len({bodies[number - 1] for number in write_replicas}) == 1
 
 
 # --- Hints never expire.
@@ -72,44 +72,44 @@ OPTIONS = NodeOptions(hint_home_awaited_ms=AWAITED_MS)
 @pytest.mark.parametrize("w", [1, 2, 3])
 def test_a_write_that_only_fallbacks_took_outlives_any_outage(w: int) -> None:
     cluster = SmallCluster(size=6, options=OPTIONS, anti_entropy=True)
-    homes, fallbacks = cluster.preference_list(b"k")
-    for home in homes:
+    write_replicas, fallbacks = cluster.preference_list(b"k")
+    for home in write_replicas:
         cluster.kill(home)
     assert isinstance(cluster.put(fallbacks[0], b"k", b"acknowledged", w=w), PutResult)
     for _ in range(5):
         cluster.wait(hours=GRACE_HOURS)
         cluster.world.run(2 * AWAITED_MS)
-    cluster.come_back(*homes)
+    cluster.come_back(*write_replicas)
     cluster.world.run(20_000)
-    assert cluster.values(homes[0], b"k", r=3) == [b"acknowledged"]
+    assert cluster.values(write_replicas[0], b"k", r=3) == [b"acknowledged"]
     assert cluster.hints() == {}
 
 
 def test_what_is_kept_for_a_home_that_stays_away_goes_to_the_other_homes() -> None:
     """So a dead node does not fill the others with hints. It gets the write from a replica when it is back."""
     cluster = SmallCluster(size=4, options=OPTIONS)
-    homes, (fallback,) = cluster.preference_list(b"k")
-    for other in homes[:2]:
+    write_replicas, (fallback,) = cluster.preference_list(b"k")
+    for other in write_replicas[:2]:
         cluster.cut(fallback, other)
-    cluster.kill(homes[2])
+    cluster.kill(write_replicas[2])
     assert isinstance(cluster.put(fallback, b"k", b"v", w=1), PutResult)
     cluster.world.run(70_000)
     assert fallback in cluster.hints(), "nobody has taken it yet"
     cluster.heal()
     cluster.world.run(70_000)
     assert cluster.hints() == {}
-    assert cluster.bodies(b"k")[homes[0] - 1] == cluster.bodies(b"k")[homes[1] - 1] is not None
+    assert cluster.bodies(b"k")[write_replicas[0] - 1] == cluster.bodies(b"k")[write_replicas[1] - 1] is not None
     assert cluster.bodies(b"k")[fallback - 1] is None
 
 
 def test_a_home_that_is_away_for_a_moment_keeps_its_hints() -> None:
     cluster = SmallCluster(size=4, options=OPTIONS)
-    homes, (fallback,) = cluster.preference_list(b"k")
-    cluster.kill(homes[2])
-    assert isinstance(cluster.put(homes[0], b"k", b"v", w=3), PutResult)
+    write_replicas, (fallback,) = cluster.preference_list(b"k")
+    cluster.kill(write_replicas[2])
+    assert isinstance(cluster.put(write_replicas[0], b"k", b"v", w=3), PutResult)
     cluster.world.run(AWAITED_MS - 1_000)
-    assert cluster.hints() == {fallback: {homes[2]: 1}}
-    cluster.come_back(homes[2])
+    assert cluster.hints() == {fallback: {write_replicas[2]: 1}}
+    cluster.come_back(write_replicas[2])
     cluster.world.run(1_000)
     assert cluster.counter("hints_delivered") == 1 and cluster.counter("hints_redirected") == 0
 
@@ -117,13 +117,13 @@ def test_a_home_that_is_away_for_a_moment_keeps_its_hints() -> None:
 def test_a_home_that_was_away_for_long_is_awaited_again() -> None:
     """Its next absence counts from its own beginning."""
     cluster = SmallCluster(size=4, options=OPTIONS)
-    homes, (fallback,) = cluster.preference_list(b"k")
-    for value, expected in ((b"first", {}), (b"second", {fallback: {homes[2]: 1}})):
-        cluster.kill(homes[2])
-        assert isinstance(cluster.put(homes[0], b"k", value, w=3), PutResult)
+    write_replicas, (fallback,) = cluster.preference_list(b"k")
+    for value, expected in ((b"first", {}), (b"second", {fallback: {write_replicas[2]: 1}})):
+        cluster.kill(write_replicas[2])
+        assert isinstance(cluster.put(write_replicas[0], b"k", value, w=3), PutResult)
         cluster.world.run(2 * AWAITED_MS if value == b"first" else AWAITED_MS - 1_000)
         assert cluster.hints() == expected
-        cluster.come_back(homes[2])
+        cluster.come_back(write_replicas[2])
         cluster.world.run(DETOUR_INTERVAL_MS)
 
 
@@ -133,19 +133,19 @@ HOUR_MS = 3_600_000
 @pytest.mark.parametrize("step_hours", [-1_000, -13, 13, 1_000])
 def test_a_clock_that_is_set_right_drops_no_hint(step_hours: int) -> None:
     cluster = SmallCluster(size=6, anti_entropy=True)
-    homes, fallbacks = cluster.preference_list(b"k")
+    write_replicas, fallbacks = cluster.preference_list(b"k")
     for number in fallbacks:
         cluster.ports[number].skew_ms = -step_hours * HOUR_MS
-    for home in homes:
+    for home in write_replicas:
         cluster.kill(home)
     assert isinstance(cluster.put(fallbacks[0], b"k", b"acknowledged", w=2), PutResult)
     cluster.world.run(30_000)
     for number in fallbacks:
         cluster.ports[number].skew_ms = 0
     cluster.world.run(30_000)
-    cluster.come_back(*homes)
+    cluster.come_back(*write_replicas)
     cluster.world.run(20_000)
-    assert cluster.values(homes[0], b"k", r=3) == [b"acknowledged"]
+    assert cluster.values(write_replicas[0], b"k", r=3) == [b"acknowledged"]
 
 
 # --- The hints for a member that leaves go to the key's new replicas. Compare scylladb#20558, #24980.
@@ -177,8 +177,8 @@ def scenario(size: int) -> tuple[SmallCluster, int, list[bytes]]:
     keys = [b"k%d" % index for index in range(20)]
     cluster.kill(gone)
     for key in keys:
-        homes, fallbacks = cluster.preference_list(key)
-        coordinator = next(number for number in (*fallbacks, *homes) if number != gone)
+        write_replicas, fallbacks = cluster.preference_list(key)
+        coordinator = next(number for number in (*fallbacks, *write_replicas) if number != gone)
         assert isinstance(cluster.put(coordinator, key, b"v-" + key, w=2), PutResult)
     return cluster, gone, keys
 
@@ -186,7 +186,7 @@ def scenario(size: int) -> tuple[SmallCluster, int, list[bytes]]:
 def test_hints_of_a_member_that_left_reach_the_replicas_that_the_keys_have_now() -> None:
     for size in (4, 5):
         cluster, gone, keys = scenario(size)
-        assert any(gone in by_home for by_home in cluster.hints().values())
+        assert any(gone in by_replica for by_replica in cluster.hints().values())
         adopt(cluster, without(cluster, gone), gone)
         cluster.world.run(10_000)
         assert cluster.hints() == {}
@@ -201,8 +201,8 @@ def test_a_holder_that_is_a_replica_now_keeps_what_it_kept_for_another() -> None
     cluster = SmallCluster(size=4)
     gone = 4
     key = next(key for key in (b"k%d" % index for index in range(100)) if gone in cluster.preference_list(key)[0])
-    homes, (holder,) = cluster.preference_list(key)
-    for home in homes:
+    write_replicas, (holder,) = cluster.preference_list(key)
+    for home in write_replicas:
         cluster.kill(home)
     assert isinstance(cluster.put(holder, key, b"only here", w=1), PutResult)
     assert cluster.hints()[holder][gone] == 1

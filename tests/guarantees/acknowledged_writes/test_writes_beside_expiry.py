@@ -154,10 +154,10 @@ def any_record_of(cluster: Any, number: int) -> Record:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("change", ["EXISTS @", "PERSIST @"])
-def test_the_context_of_a_reply_keeps_expired_cells_expired(change: str) -> None:
+def test_the_context_of_a_reply_keeps_expired_elements_expired(change: str) -> None:
     cluster = Regions()
     for number, node in enumerate((1, 3, 5)):
-        prolong(cluster, number, "GETSET @ 50; INCR @", change)  # One actor writes the string and the cell.
+        prolong(cluster, number, "GETSET @ 50; INCR @", change)  # One actor writes the string and the element.
         value = call_with_contexts(cluster, node, number, "KV.DEL @ CTX ?; KV.PUT @ 4 CTX !; GET @")
         assert value == b"4"
         assert cluster.call(US, on_numbered_key(number, "wait 1000; GET @")) == (b"4" if change == "EXISTS @" else b"5")
@@ -165,7 +165,7 @@ def test_the_context_of_a_reply_keeps_expired_cells_expired(change: str) -> None
 
 @pytest.mark.extended
 @pytest.mark.parametrize("more", ["", "; KV.PUT @ tea CTX ?", "; KV.PUT @ tea CTX !; KV.PUT @ tea CTX ?"])
-def test_a_string_stays_whose_actor_has_written_cells_since(more: str) -> None:
+def test_a_string_stays_whose_actor_has_written_elements_since(more: str) -> None:
     cluster = Regions()
     for number, node in enumerate((1, 3, 5)):
         cluster.call(node, on_numbered_key(number, "KV.PUT @ milk OP 7; PEXPIRE @ 2000; wait 1950"))
@@ -212,8 +212,8 @@ def test_generations_that_begin_with_a_put_do_not_pile_up(conflicts: str) -> Non
         cluster.world.run(200)
     record = record_at(cluster, cluster.second, b"{k}0")
     check(record)
-    assert len(record.cells) < 75
-    assert b"hmilk" in [cell.name for cell in record.cells]
+    assert len(record.elements) < 75
+    assert b"hmilk" in [element.name for element in record.elements]
 
 
 def test_a_fresh_context_works_in_the_other_region() -> None:
@@ -224,7 +224,7 @@ def test_a_fresh_context_works_in_the_other_region() -> None:
 
 
 @pytest.mark.extended
-def test_a_replaced_lifetime_does_not_apply_beside_spared_cells() -> None:
+def test_a_replaced_lifetime_does_not_apply_beside_spared_elements() -> None:
     cluster = Regions()
     prolong(cluster, 0, "SADD @ a", "EXISTS @")
     context = cluster.call(EU, on_numbered_key(0, "SADD @ b; KV.GET @"))[0].decode()
@@ -314,7 +314,7 @@ def test_increments_count_if_their_side_has_begun_another_generation(conflicts: 
 @pytest.mark.extended
 @pytest.mark.parametrize("seed", range(4))
 def test_changes_of_the_lifetime_may_race_with_the_drains(seed: int) -> None:
-    """One that has found a counter writes the cell `LATEST` again."""
+    """One that has found a counter writes the element `LATEST` again."""
     cluster, rng = TaggedCluster(), Random(seed)
     majority = sorted(set(cluster.nodes) - {cluster.first, cluster.fallback})
     cluster.call(cluster.first, on_numbered_key(0, "INCRBY @ 50; EXPIRE @ 6"))
@@ -399,11 +399,11 @@ def test_a_drain_that_hides_increments_is_caught() -> None:
         ("INCR @; EXPIRE @ 500; GETSET @ 0; SET @ 0", False),
     ],
 )
-def test_only_a_drained_counter_with_a_lifetime_keeps_cells(writes: str, has_cells: bool) -> None:
+def test_only_a_drained_counter_with_a_lifetime_keeps_elements(writes: str, has_elements: bool) -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_numbered_key(0, f"{writes}; wait 100; PING"))
     record = record_at(cluster, cluster.second, b"{k}0")
-    assert bool(record.cells) == has_cells
+    assert bool(record.elements) == has_elements
 
 
 # --- A write does not expire with a key that was deleted before it.

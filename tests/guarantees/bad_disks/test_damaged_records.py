@@ -203,23 +203,23 @@ def test_a_node_killed_in_the_midst_of_a_collection_is_exact_again_and_it_is_fin
     cluster.put(1, b"kept", b"v")
     cluster.world.run(61_000)
     cluster.wait(hours=GRACE_HOURS + 1)
-    homes = cluster.preference_list(KEYS[0])[0]
-    for number in homes:
+    write_replicas = cluster.preference_list(KEYS[0])[0]
+    for number in write_replicas:
         run(cluster.nodes[number].sweep.sweep_once(), lambda _: None)
     cluster.world.run(after_ms)
-    cluster.kill(homes[victim])
+    cluster.kill(write_replicas[victim])
     cluster.world.run(QUIET_MS + 60_000)
-    cluster.join(homes[victim])
+    cluster.join(write_replicas[victim])
     cluster.world.run(10_000)
-    for one in homes:
-        for other in homes:
+    for one in write_replicas:
+        for other in write_replicas:
             if one != other:
                 exchange(cluster, one, other)
     assert trees_are_exact(cluster)
     collect(cluster)
     assert all(gone(cluster, key) for key in KEYS)
-    assert cluster.values(homes[victim], b"kept", r=3) == [b"v"]
-    assert all(cluster.values(homes[victim], key, r=3) == [] for key in KEYS)
+    assert cluster.values(write_replicas[victim], b"kept", r=3) == [b"v"]
+    assert all(cluster.values(write_replicas[victim], key, r=3) == [] for key in KEYS)
 
 
 def test_a_sweep_leaves_the_loop_to_others() -> None:

@@ -64,7 +64,7 @@ def test_a_node_with_a_failed_disk_is_fenced_and_others_take_the_writes(
         engine.failure = StorageError(text)
     begin_ms = cluster.world.now_ms
     cluster.put(2, b"k", b"w")  # Its write arrives at node 1 like any other.
-    while not cluster.nodes[1].fence.reason:
+    while not cluster.nodes[1].read_only_mode.reason:
         cluster.world.run(10)
         assert cluster.world.now_ms - begin_ms < FENCED_WITHIN_MS
     report = report_of(cluster, 1, asked=2)
@@ -124,7 +124,7 @@ def test_a_read_is_answered_although_its_repair_fails(monkeypatch: pytest.Monkey
 FULL = "ENOSPC: no space left on device"
 
 
-class FillingEngine(DictEngine):
+class BootstrapEngine(DictEngine):
     """Takes `room` more writes; then the disk is full."""
 
     room = 1 << 30
@@ -136,9 +136,9 @@ class FillingEngine(DictEngine):
         super().write(batch)
 
 
-def with_room(cluster: SmallCluster, number: int, room: int) -> FillingEngine:
+def with_room(cluster: SmallCluster, number: int, room: int) -> BootstrapEngine:
     """Put the node's data on a disk that takes so many more writes."""
-    engine = FillingEngine(cluster.ports[number])
+    engine = BootstrapEngine(cluster.ports[number])
     engine._data = cluster.engines[number].data
     engine.report = cluster.engines[number].report
     engine.room = room
@@ -163,7 +163,7 @@ def test_a_node_whose_disk_fills_up_at_its_birth_never_forgets_its_cluster(room:
     cluster.join(1)
     cluster.world.run(10_000)
     assert cluster.nodes[1].ring() == cluster.ring
-    assert not cluster.nodes[1].fence.reason
+    assert not cluster.nodes[1].read_only_mode.reason
     assert cluster.values(1, b"k", r=3) == []
 
 
@@ -180,7 +180,7 @@ def test_a_change_of_properties_that_does_not_fit_is_not_confirmed_and_the_old_o
     engine.room = 0
     result = cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"ttl": "8"}, reply))
     assert isinstance(result, Failure) and FULL in result.message
-    assert FULL in cluster.nodes[1].fence.reason
+    assert FULL in cluster.nodes[1].read_only_mode.reason
     assert engine.data[Space.META, LEDGER_KEY] == before
     cluster.kill(1)
     engine.room = 1 << 30
@@ -261,7 +261,7 @@ def test_a_node_without_its_directory_takes_no_writes() -> None:
 
     engine.free_fraction = gone
     cluster.world.run(2_000)
-    assert "the data directory is gone" in cluster.nodes[1].fence.reason
+    assert "the data directory is gone" in cluster.nodes[1].read_only_mode.reason
     assert cluster.nodes[1].report()["state"] == "fenced"
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult), "another node coordinates"
     cluster.kill(2)

@@ -410,7 +410,7 @@ def test_a_stored_hint_without_a_key_holds_up_no_other(key: bytes) -> None:
     cluster.kill(2)
     for number in range(30):
         assert isinstance(cluster.put(1, b"k%d" % number, b"v"), PutResult)
-    holders = [holder for holder, homes in cluster.hints().items() if 2 in homes]
+    holders = [holder for holder, write_replicas in cluster.hints().items() if 2 in write_replicas]
     assert holders, "somebody keeps hints for node 2"
     for holder in holders:
         for body in (GOOD, NO_RECORD):

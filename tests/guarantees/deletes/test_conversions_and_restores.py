@@ -18,7 +18,7 @@ from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.dotted_version_vectors import with_lifetime
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, decode_record, encode_record
-from quorate.dynamo.versions.record_types import Cell
+from quorate.dynamo.versions.record_types import Element
 from quorate.node.consensus.registers import CLOCK_ENTRIES_MAX
 from quorate.node.crdt.changes import IF_ABSENT
 from quorate.node.crdt.elements import COUNTER
@@ -27,7 +27,7 @@ from quorate.node.pages.layout import is_paged, roots_of
 from quorate.node.pages.page_set import children_in
 from quorate.node.restore.merged_backups import Source
 from quorate.node.restore.merged_records import merged_records
-from quorate.node.store import Admin, LifetimeRequest, RestoredRecord
+from quorate.node.store import Admin, ExpiryRequest, RestoredRecord
 from quorate.node.tombstones.messages import HoldsReply
 from quorate.server.backups.parts import Backup, Part
 from tests.guarantees.support.clusters import isolate
@@ -53,7 +53,7 @@ def merged(one_side: str, other_side: str) -> TaggedCluster:
 @pytest.mark.extended
 @to_single_values
 @pytest.mark.parametrize("addition", ["INCRBY @ 5", "SADD @ a", "HSET @ f 1"])
-def test_a_later_tombstone_uncovers_no_expired_cells(conflicts: str, addition: str) -> None:
+def test_a_later_tombstone_uncovers_no_expired_elements(conflicts: str, addition: str) -> None:
     cluster = merged("SET @ 100 EX 2; wait 50", f"INCR @; DEL @; {addition}")
     assert cluster.call(cluster.first, on_numbered_key(0, "EXISTS @")) == 0
     convert(cluster, conflicts)
@@ -96,7 +96,7 @@ def backup_of(cluster: TaggedCluster) -> list[RestoredRecord]:
     """The pages of the key, children first, and its record."""
     node, body = cluster.nodes[cluster.first], cluster.bodies(b"{k}0")[cluster.first - 1]
     assert body is not None
-    ids, found = roots_of(decode_record(body).cells), [body]
+    ids, found = roots_of(decode_record(body).elements), [body]
     for page in ids:
         found.append(node.storage.pages.encoded(node.pages(b"b", b"{k}0").key, page))
         ids += children_in(found[-1])
@@ -127,7 +127,7 @@ def partly_expired(
 
 @pytest.mark.extended
 @to_single_values
-def test_a_later_string_uncovers_no_expired_cells(conflicts: str) -> None:
+def test_a_later_string_uncovers_no_expired_elements(conflicts: str) -> None:
     cluster = with_later_string("INCRBY @ 5")
     assert shown(cluster, "GET @") == b"1000"
     convert(cluster, conflicts)
@@ -159,7 +159,7 @@ class SlowWalk(TaggedCluster):
 @pytest.mark.extended
 @to_single_values
 @pytest.mark.parametrize("addition", ["INCRBY @ 5", adding("SADD", "old", 200)], ids=["counter", "large set"])
-def test_a_sibling_that_is_put_after_the_walk_uncovers_no_expired_cells(conflicts: str, addition: str) -> None:
+def test_a_sibling_that_is_put_after_the_walk_uncovers_no_expired_elements(conflicts: str, addition: str) -> None:
     cluster = SlowWalk()
     for number in range(20):
         cluster.call(cluster.first, f"SET b:other{number} 1")
@@ -239,8 +239,8 @@ def test_a_merge_spares_members_whose_lifetime_the_backup_has_missed(conflicts: 
 def test_a_merge_leaves_out_expired_increments_beside_those_of_another_cluster() -> None:
     backup, target = backup_of(with_later_string("INCRBY @ 5")), TaggedCluster("conflicts=lww")
     record = decode_record(backup[-1][2])
-    cells = tuple(replace(cell, actor=cell.actor + 1) for cell in record.cells)
-    other = Record({cell.actor: cell.counter for cell in cells}, [], cells)
+    elements = tuple(replace(element, actor=element.actor + 1) for element in record.elements)
+    other = Record({element.actor: element.counter for element in elements}, [], elements)
     target.world.run(15_000)
     restore(target, target.first, [(b"b", b"{k}0", encode_record(other))])
     MembershipCluster.call(target, lambda reply: target.nodes[target.first].restore(backup, reply, Source.WRITABLE))
@@ -324,7 +324,7 @@ def three_sides(early: str, late: str = "", first_ttl_ms: int = 0, later_ttl_ms:
 
 @to_single_values
 @HISTORIES
-def test_a_conversion_keeps_live_cells(conflicts: str, early: str, late: str, read: str, expected: object) -> None:
+def test_a_conversion_keeps_live_elements(conflicts: str, early: str, late: str, read: str, expected: object) -> None:
     cluster = three_sides(early, late)
     assert shown(cluster, read) == expected
     convert(cluster, conflicts)
@@ -335,7 +335,7 @@ def test_a_conversion_keeps_live_cells(conflicts: str, early: str, late: str, re
 @pytest.mark.extended
 @to_single_values
 @HISTORIES
-def test_a_restore_keeps_live_cells(conflicts: str, early: str, late: str, read: str, expected: object) -> None:
+def test_a_restore_keeps_live_elements(conflicts: str, early: str, late: str, read: str, expected: object) -> None:
     backup, target = backup_of(three_sides(early, late)), TaggedCluster(f"conflicts={conflicts}")
     target.world.run(15_000)
     for source in (None, Source.WRITABLE):
@@ -470,7 +470,7 @@ def test_a_later_backup_of_another_cluster_replaces_an_earlier_one(conflicts: st
 def test_a_value_that_a_shortened_clock_does_not_cover_stays_deleted() -> None:
     cluster = started(3, "lww")
     actors = [make_actor(1, epoch) for epoch in range(1, CLOCK_ENTRIES_MAX + 2)]
-    backup = encode_record(Record(dict.fromkeys(actors, 1), [], (Cell(COUNTER, actors[0], 1, 1 << 16, 7),)))
+    backup = encode_record(Record(dict.fromkeys(actors, 1), [], (Element(COUNTER, actors[0], 1, 1 << 16, 7),)))
     merge(cluster, backup, Source.WRITABLE)
     assert agreed_values(cluster) == [b"7"]
     cluster.convert("none")
@@ -483,7 +483,7 @@ def test_a_value_that_a_shortened_clock_does_not_cover_stays_deleted() -> None:
 def test_a_long_clock_still_merges_with_a_new_write() -> None:
     cluster = started(3, "siblings")
     actors = [make_actor(1 + epoch % 3, epoch) for epoch in range(1, CLOCK_ENTRIES_MAX)]
-    backup = encode_record(Record(dict.fromkeys(actors, 1), [], (Cell(COUNTER, actors[0], 1, 1 << 16, 7),)))
+    backup = encode_record(Record(dict.fromkeys(actors, 1), [], (Element(COUNTER, actors[0], 1, 1 << 16, 7),)))
     cluster.put(1, b"k", changes=add(10))
     merge(cluster, backup, Source.WRITABLE)
     assert agreed_values(cluster) == [b"17"]
@@ -499,7 +499,7 @@ def test_a_sibling_whose_lifetime_was_removed_after_the_backup_stays(conflicts: 
     cluster.put(1, b"k", b"later", seen, ttl_ms=5_000)
     cluster.world.run(10)
     backup = backed_up(cluster)
-    cluster.call(partial(cluster.nodes[1].change_lifetime, LifetimeRequest(b"b", b"k")))
+    cluster.call(partial(cluster.nodes[1].change_expiry, ExpiryRequest(b"b", b"k")))
     cluster.convert(conflicts)
     cluster.world.run(6_000)
     assert isinstance(merge(cluster, backup, Source.WRITABLE), Admin)

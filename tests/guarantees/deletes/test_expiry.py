@@ -10,9 +10,9 @@ import pytest
 from quorate.base.limits import CLOCK_SKEW_MAX_MS
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.requests import GetResult, PutResult
-from quorate.dynamo.versions.dotted_version_vectors import change_lifetime
+from quorate.dynamo.versions.dotted_version_vectors import change_expiry
 from quorate.dynamo.versions.record import Dot, Record, Sibling, decode_record
-from quorate.node.store import KeysPage, KeysRequest, LifetimeRequest, LifetimeResult
+from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
 from quorate.node.tombstones.rules import collectable
 from tests.guarantees.support.commands import every_kind
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, gone, lose_hints, sweep
@@ -46,23 +46,23 @@ def listed(cluster: SmallCluster, node: int) -> list[bytes]:
 def test_a_replica_that_missed_the_collection_gives_back_nothing_that_can_be_read() -> None:
     cluster = SmallCluster(options=OPTIONS)
     assert isinstance(cluster.put(1, b"k", b"short", ttl_ms=1_000), PutResult)
-    homes = cluster.preference_list(b"k")[0]
+    write_replicas = cluster.preference_list(b"k")[0]
     cluster.world.run(1_100)
     cluster.wait(hours=GRACE_HOURS + 1)
     before, ceilings = set(dots(cluster)), epochs(cluster)
     sweep(cluster)
-    for other in homes[:2]:
-        cluster.cut(other, homes[2])
+    for other in write_replicas[:2]:
+        cluster.cut(other, write_replicas[2])
     cluster.world.run(QUIET_MS + 60_000)
     cluster.heal()
     cluster.world.run(5_000)
-    assert cluster.bodies(b"k")[homes[2] - 1] is not None
-    exchange(cluster, homes[0], homes[2])
-    assert cluster.bodies(b"k")[homes[0] - 1] is not None, "repair copies what there is"
-    for number in homes:
+    assert cluster.bodies(b"k")[write_replicas[2] - 1] is not None
+    exchange(cluster, write_replicas[0], write_replicas[2])
+    assert cluster.bodies(b"k")[write_replicas[0] - 1] is not None, "repair copies what there is"
+    for number in write_replicas:
         assert cluster.values(number, b"k", r=3) == []
         assert listed(cluster, number) == []
-    exchange(cluster, homes[1], homes[2])
+    exchange(cluster, write_replicas[1], write_replicas[2])
     collect(cluster)
     assert gone(cluster)
     assert set(dots(cluster)) <= before
@@ -72,24 +72,24 @@ def test_a_replica_that_missed_the_collection_gives_back_nothing_that_can_be_rea
 def test_what_an_expired_value_had_overwritten_stays_overwritten() -> None:
     """A replica missed the value with the lifetime, and still holds the one before it, which has none."""
     cluster = SmallCluster(options=OPTIONS)
-    homes = cluster.preference_list(b"k")[0]
-    cluster.put(homes[0], b"k", b"old", w=3)
-    read = cluster.get(homes[0], b"k", r=3)
+    write_replicas = cluster.preference_list(b"k")[0]
+    cluster.put(write_replicas[0], b"k", b"old", w=3)
+    read = cluster.get(write_replicas[0], b"k", r=3)
     assert isinstance(read, GetResult)
-    cluster.kill(homes[2])
-    assert isinstance(cluster.put(homes[0], b"k", b"short", context=read.context, ttl_ms=1_000), PutResult)
-    lose_hints(cluster, homes[0])
+    cluster.kill(write_replicas[2])
+    assert isinstance(cluster.put(write_replicas[0], b"k", b"short", context=read.context, ttl_ms=1_000), PutResult)
+    lose_hints(cluster, write_replicas[0])
     cluster.wait(hours=GRACE_HOURS + 1)
     collect(cluster)
-    cluster.join(homes[2])
+    cluster.join(write_replicas[2])
     cluster.world.run(15_000)
-    assert cluster.bodies(b"k")[homes[2] - 1] != cluster.bodies(b"k")[homes[0] - 1]
-    assert cluster.values(homes[0], b"k", r=3) == []
-    exchange(cluster, homes[2], homes[0])
-    exchange(cluster, homes[2], homes[1])
+    assert cluster.bodies(b"k")[write_replicas[2] - 1] != cluster.bodies(b"k")[write_replicas[0] - 1]
+    assert cluster.values(write_replicas[0], b"k", r=3) == []
+    exchange(cluster, write_replicas[2], write_replicas[0])
+    exchange(cluster, write_replicas[2], write_replicas[1])
     collect(cluster)
     assert gone(cluster)
-    for number in homes:
+    for number in write_replicas:
         assert cluster.values(number, b"k", r=3) == []
 
 
@@ -108,17 +108,17 @@ def test_an_expired_value_is_hidden_by_the_clock_of_the_node_that_is_asked() -> 
 def test_a_listing_goes_by_the_clock_of_the_node_that_is_asked_even_if_it_holds_nothing_itself() -> None:
     cluster = SmallCluster(size=4, options=OPTIONS)
     cluster.put(1, b"k", b"short", ttl_ms=1_000)
-    homes, (outsider, *_) = cluster.preference_list(b"k")
+    write_replicas, (outsider, *_) = cluster.preference_list(b"k")
     cluster.world.run(500)
-    for home in homes:
+    for home in write_replicas:
         cluster.ports[home].skew_ms += 1_000
     assert listed(cluster, outsider) == [b"k"]
-    assert listed(cluster, homes[0]) == []
-    for home in homes:
+    assert listed(cluster, write_replicas[0]) == []
+    for home in write_replicas:
         cluster.ports[home].skew_ms -= 2_000
     cluster.world.run(600)
     assert listed(cluster, outsider) == []
-    assert listed(cluster, homes[0]) == [b"k"]
+    assert listed(cluster, write_replicas[0]) == [b"k"]
 
 
 # --- An expiry in the past ends the key on nodes with slower clocks too.
@@ -136,10 +136,10 @@ def test_a_change_that_was_delayed_beyond_its_expiry_ends_the_key(conflicts: str
     for key, written in enumerate(["SET @ v", "SET @ 1; INCR @", "INCR @", "SADD @ a"]):
         cluster.call(cluster.first, on_numbered_key(key, f"wait 2000; {written}"))
         replies: list[object] = []
-        request = LifetimeRequest(b"b", b"{k}%d" % key, cluster.ports[cluster.first].wall_ms() - 1_000)
-        cluster.nodes[cluster.first].change_lifetime(request, replies.append)
+        request = ExpiryRequest(b"b", b"{k}%d" % key, cluster.ports[cluster.first].wall_ms() - 1_000)
+        cluster.nodes[cluster.first].change_expiry(request, replies.append)
         cluster.world.run(50)
-        assert isinstance(replies[0], LifetimeResult)
+        assert isinstance(replies[0], ExpiryResult)
         assert cluster.call(cluster.second, on_numbered_key(key, "PEXPIRETIME @")) == -2, written
 
 
@@ -162,6 +162,6 @@ def test_a_time_in_the_past_ends_the_key_immediately(conflicts: str) -> None:
 
 def test_an_expiry_long_ago_does_not_skip_the_grace_period() -> None:
     now_ms = 1_000 * CLOCK_SKEW_MAX_MS
-    ended = change_lifetime(Record({1: 1}, [Sibling(1, 1, 1 << 16, b"v")]), 1, now_ms, False)
+    ended = change_expiry(Record({1: 1}, [Sibling(1, 1, 1 << 16, b"v")]), 1, now_ms, False)
     assert not collectable(ended, now_ms - CLOCK_SKEW_MAX_MS)
     assert collectable(ended, now_ms)

@@ -315,7 +315,7 @@ def test_a_node_that_has_left_is_refused_and_the_ring_stays(store: str) -> None:
         assert REMOVED not in (cluster.wires[number].members or [])
     cluster.world.run(30_000)
     assert [message for sender, _, message in cluster.sent if sender == REMOVED] == [], "nobody hears it"
-    assert "was removed from the cluster" in cluster.nodes[REMOVED].fence.reason
+    assert "was removed from the cluster" in cluster.nodes[REMOVED].read_only_mode.reason
     for key in KEYS[::7]:
         for answer in (cluster.get(REMOVED, key, 1), cluster.put(REMOVED, key, b"late", Context({}), w=1)):
             assert isinstance(answer, Failure) and answer.kind == "unavailable", answer

@@ -34,7 +34,7 @@ def estimate_of(begin: int, end: int) -> int:
 
 def sketch_sizes(cluster: TaggedCluster) -> list[int]:
     record = record_at(cluster, cluster.first, b"{k}")
-    return [len(cell.value) for cell in record.cells if cell.name == b"l"]
+    return [len(element.value) for element in record.elements if element.name == b"l"]
 
 
 @always_writable
@@ -170,7 +170,7 @@ NEAR, FAR = (1, 3, 5), (2, 4, 6)
 
 
 def trees(cluster: MembershipCluster, node: int) -> int:
-    return len(trees_in(decode_record(cluster.bodies(b"k")[node - 1]).cells))
+    return len(trees_in(decode_record(cluster.bodies(b"k")[node - 1]).elements))
 
 
 @pytest.mark.extended
@@ -178,7 +178,7 @@ def trees(cluster: MembershipCluster, node: int) -> int:
 @pytest.mark.parametrize("reason", ["many", "large"])
 def test_trees_stay_until_the_other_region_has_caught_up(reason: str, monkeypatch: pytest.MonkeyPatch):
     if reason == "large":
-        monkeypatch.setattr("quorate.node.pages.mark_trees.CELLS_BYTES_MAX", 100)
+        monkeypatch.setattr("quorate.node.pages.mark_trees.ELEMENTS_BYTES_MAX", 100)
     cluster = cluster_of("siblings", 6, regions=("eu", "us"), anti_entropy=True)
     first, second, third = [node for node in cluster.preference_list(b"k")[0] if node in NEAR]
     count(cluster, FAR[0], range(10), 50)

@@ -39,60 +39,60 @@ from tests.unit.small_cluster import SmallCluster
 
 def slow_third(cluster: SmallCluster) -> list[int]:
     """Two replicas hold the tombstone; the third, whose writes are lost and whose hint expires, still the value."""
-    homes = cluster.preference_list(b"k")[0]
-    assert isinstance(cluster.put(homes[0], b"k", b"v", w=3), PutResult)
-    read = cluster.get(homes[0], b"k", r=3)
+    write_replicas = cluster.preference_list(b"k")[0]
+    assert isinstance(cluster.put(write_replicas[0], b"k", b"v", w=3), PutResult)
+    read = cluster.get(write_replicas[0], b"k", r=3)
     assert isinstance(read, GetResult)
     transmit = cluster.transmit
 
     def losing(sender: int, target: int, message: Message) -> None:
-        if not (isinstance(message, Write) and target == homes[2]):
+        if not (isinstance(message, Write) and target == write_replicas[2]):
             transmit(sender, target, message)
 
     cluster.transmit = losing
-    assert isinstance(cluster.delete(homes[0], b"k", read.context), PutResult)
+    assert isinstance(cluster.delete(write_replicas[0], b"k", read.context), PutResult)
     cluster.world.run(3_000)
     cluster.wait(hours=GRACE_HOURS + 1)
     cluster.world.run(3_000)
     cluster.transmit = transmit
-    lose_hints(cluster, homes[0])
-    return homes
+    lose_hints(cluster, write_replicas[0])
+    return write_replicas
 
 
 def test_while_one_lags_nothing_is_reaped_and_repair_brings_the_tombstone_to_it() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    homes = slow_third(cluster)
+    write_replicas = slow_third(cluster)
     before = cluster.bodies(b"k")
-    assert before[homes[0] - 1] == before[homes[1] - 1] != before[homes[2] - 1]
+    assert before[write_replicas[0] - 1] == before[write_replicas[1] - 1] != before[write_replicas[2] - 1]
     collect(cluster)
     assert cluster.bodies(b"k") == before
     assert not any(isinstance(message, Collect) for _, _, message in cluster.sent)
-    exchange(cluster, homes[2], homes[0])
-    assert cluster.values(homes[2], b"k", r=1) == []
+    exchange(cluster, write_replicas[2], write_replicas[0])
+    assert cluster.values(write_replicas[2], b"k", r=1) == []
     collect(cluster)
     assert gone(cluster)
 
 
 def test_a_read_repair_that_left_before_the_proof_is_dropped_after_the_removal() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    homes = slow_third(cluster)
-    place = next(place for place in cluster.engines[homes[2]].data if place[0] == Space.DATA)
-    stored = cluster.nodes[homes[2]].storage.records.read(place[1])
+    write_replicas = slow_third(cluster)
+    place = next(place for place in cluster.engines[write_replicas[2]].data if place[0] == Space.DATA)
+    stored = cluster.nodes[write_replicas[2]].storage.records.read(place[1])
     assert stored is not None
     late = Write(0, REQUEST_TIMEOUT_MAX_MS, cluster.ring.version, place[1], stored[2], 0)
     sent_ms = cluster.world.now_ms
     cluster.world.run(6_000)  # No exchange brings what hints are on their way with.
-    exchange(cluster, homes[2], homes[0])
+    exchange(cluster, write_replicas[2], write_replicas[0])
     sweep(cluster)
     cluster.world.run(QUIET_MS + 1_000)
     assert gone(cluster)
     # The message has been on its way since before the proof. A real node waits `COLLECT_QUIET_MS` between the two.
     age_ms = cluster.world.now_ms - sent_ms - QUIET_MS + COLLECT_QUIET_MS
-    cluster.nodes[homes[0]].on_message(homes[2], late, age_ms)
+    cluster.nodes[write_replicas[0]].on_message(write_replicas[2], late, age_ms)
     cluster.world.run(100)
     assert gone(cluster)
     assert cluster.counter("expired_requests_dropped") == 1
-    cluster.nodes[homes[0]].on_message(homes[2], late, 0.0)
+    cluster.nodes[write_replicas[0]].on_message(write_replicas[2], late, 0.0)
     cluster.world.run(100)
     assert not gone(cluster), "so it was the age, and nothing else, that kept it out"
 
@@ -128,24 +128,24 @@ def test_the_quiet_time_is_longer_than_anything_is_under_way(longest_ms: int) ->
 
 def test_a_delete_with_w_1_is_collected_all_the_same_once_all_have_it() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    homes = cluster.preference_list(b"k")[0]
-    cluster.put(homes[0], b"k", b"v")
-    read = cluster.get(homes[0], b"k", r=3)
+    write_replicas = cluster.preference_list(b"k")[0]
+    cluster.put(write_replicas[0], b"k", b"v")
+    read = cluster.get(write_replicas[0], b"k", r=3)
     assert isinstance(read, GetResult)
-    cluster.cut(homes[0], homes[1])
-    cluster.cut(homes[0], homes[2])
+    cluster.cut(write_replicas[0], write_replicas[1])
+    cluster.cut(write_replicas[0], write_replicas[2])
     request = PutRequest(b"b", b"k", context=read.context, delete=True, w=1)
-    assert isinstance(cluster.call(lambda reply: cluster.nodes[homes[0]].put(request, reply)), PutResult)
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[write_replicas[0]].put(request, reply)), PutResult)
     cluster.wait(hours=GRACE_HOURS + 1)
     collect(cluster)
     assert not gone(cluster)
     cluster.heal()
     cluster.world.run(3_000)
-    for other in homes[1:]:
-        exchange(cluster, homes[0], other)
+    for other in write_replicas[1:]:
+        exchange(cluster, write_replicas[0], other)
     collect(cluster)
     assert gone(cluster)
-    assert cluster.values(homes[1], b"k", r=3) == []
+    assert cluster.values(write_replicas[1], b"k", r=3) == []
 
 
 # --- A replica may be away for any time, or return with an older disk. Compare scylladb#15243, #3560.
@@ -155,47 +155,47 @@ def test_a_delete_with_w_1_is_collected_all_the_same_once_all_have_it() -> None:
 def test_an_item_deleted_while_a_replica_was_away_does_not_come_back_with_it(days: float) -> None:
     """The story of the cart."""
     cluster = SmallCluster(options=OPTIONS)
-    homes = cluster.preference_list(b"cart")[0]
-    cluster.put(homes[0], b"cart", b"milk")
+    write_replicas = cluster.preference_list(b"cart")[0]
+    cluster.put(write_replicas[0], b"cart", b"milk")
     cluster.world.run(100)
-    cluster.kill(homes[2])
-    read_and_delete(cluster, homes[0], b"cart", r=2)
+    cluster.kill(write_replicas[2])
+    read_and_delete(cluster, write_replicas[0], b"cart", r=2)
     for _ in range(5):
         cluster.wait(hours=24 * days / 5)
         collect(cluster)
-    assert cluster.bodies(b"cart")[homes[0] - 1] is not None, "the tombstone waits for the third"
-    cluster.join(homes[2])
+    assert cluster.bodies(b"cart")[write_replicas[0] - 1] is not None, "the tombstone waits for the third"
+    cluster.join(write_replicas[2])
     cluster.world.run(20_000)
-    for other in homes[:2]:
-        exchange(cluster, homes[2], other)
-    for number in homes:
+    for other in write_replicas[:2]:
+        exchange(cluster, write_replicas[2], other)
+    for number in write_replicas:
         assert cluster.values(number, b"cart", r=3) == []
     cluster.wait(hours=GRACE_HOURS + 1)
     collect(cluster)
     assert gone(cluster, b"cart")
-    assert cluster.values(homes[2], b"cart", r=3) == []
+    assert cluster.values(write_replicas[2], b"cart", r=3) == []
 
 
 @pytest.mark.extended
 def test_a_replica_from_an_old_snapshot_empties_itself_and_brings_nothing_back() -> None:
     cluster = SmallCluster(options=NodeOptions(collect_quiet_ms=OPTIONS.collect_quiet_ms), anti_entropy=True)
     cluster.world.run(61_000)  # Every node gives a sign of life.
-    homes = cluster.preference_list(b"k")[0]
-    cluster.put(homes[0], b"k", b"v")
-    cluster.put(homes[0], b"other", b"kept")
+    write_replicas = cluster.preference_list(b"k")[0]
+    cluster.put(write_replicas[0], b"k", b"v")
+    cluster.put(write_replicas[0], b"other", b"kept")
     cluster.world.run(70_000)
-    snapshot = dict(cluster.engines[homes[2]].data)
+    snapshot = dict(cluster.engines[write_replicas[2]].data)
     deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
     collect(cluster)
     assert gone(cluster)
-    cluster.kill(homes[2])
-    cluster.engines[homes[2]].data = snapshot
+    cluster.kill(write_replicas[2])
+    cluster.engines[write_replicas[2]].data = snapshot
     assert any(space == Space.DATA and key.endswith(b"bk") for space, key in snapshot)
-    cluster.join(homes[2])
+    cluster.join(write_replicas[2])
     cluster.world.run(60_000)
     assert gone(cluster)
-    for number in homes:
+    for number in write_replicas:
         assert cluster.values(number, b"k", r=3) == []
         assert cluster.values(number, b"other", r=3) == [b"kept"], "and it is filled again with the rest"
 
@@ -206,21 +206,21 @@ def test_a_replica_from_an_old_snapshot_empties_itself_and_brings_nothing_back()
 def test_while_a_hint_waits_anywhere_nothing_of_its_key_is_collected() -> None:
     """All replicas agree that the key is deleted. One fallback, which cannot reach its home, still keeps the value."""
     cluster = SmallCluster(size=5, options=OPTIONS)
-    homes, (fallback, _) = cluster.preference_list(b"k")
-    cluster.cut(fallback, homes[2])
-    cluster.kill(homes[2])
-    assert isinstance(cluster.put(homes[0], b"k", b"v", w=3), PutResult)
+    write_replicas, (fallback, _) = cluster.preference_list(b"k")
+    cluster.cut(fallback, write_replicas[2])
+    cluster.kill(write_replicas[2])
+    assert isinstance(cluster.put(write_replicas[0], b"k", b"v", w=3), PutResult)
     assert fallback in cluster.hints()
-    cluster.come_back(homes[2])
-    read_and_delete(cluster, homes[0], b"k", r=3)
+    cluster.come_back(write_replicas[2])
+    read_and_delete(cluster, write_replicas[0], b"k", r=3)
     cluster.world.run(100)
     cluster.wait(hours=3 * GRACE_HOURS)
     collect(cluster)
-    assert all(cluster.bodies(b"k")[home - 1] is not None for home in homes)
+    assert all(cluster.bodies(b"k")[home - 1] is not None for home in write_replicas)
     cluster.heal()
     cluster.world.run(3_000)
     assert cluster.hints() == {}
-    assert cluster.values(homes[2], b"k", r=3) == []
+    assert cluster.values(write_replicas[2], b"k", r=3) == []
     collect(cluster)
     assert gone(cluster)
 
@@ -381,25 +381,25 @@ def test_a_put_concurrent_with_the_delete_is_kept_with_the_tombstone() -> None:
 def test_a_tombstone_that_arrives_after_its_collection_leaves_the_new_value() -> None:
     """A copy of the tombstone that was under way while all replicas collected theirs, longer than anything can be."""
     cluster = SmallCluster(size=4, options=OPTIONS)
-    homes, (fallback, *_) = cluster.preference_list(b"k")
+    write_replicas, (fallback, *_) = cluster.preference_list(b"k")
     deleted(cluster)
     place, tombstone = next(
         (place, unpack(place[1], stored)[2])
-        for place, stored in cluster.engines[homes[0]].data.items()
+        for place, stored in cluster.engines[write_replicas[0]].data.items()
         if place[0] == Space.DATA
     )
     cluster.wait(hours=GRACE_HOURS + 1)
     collect(cluster)
     assert gone(cluster)
-    assert isinstance(cluster.put(homes[0], b"k", b"again"), PutResult)
+    assert isinstance(cluster.put(write_replicas[0], b"k", b"again"), PutResult)
     cluster.world.run(100)
     version = cluster.ring.version
-    for home in homes:
+    for home in write_replicas:
         cluster.nodes[home].on_message(fallback, Write(1, 1_000, version, place[1], tombstone, 0), 0.0)
     cluster.world.run(100)
-    assert cluster.values(homes[1], b"k", r=3) == [b"again"]
+    assert cluster.values(write_replicas[1], b"k", r=3) == [b"again"]
     collect(cluster)
-    assert cluster.values(homes[2], b"k", r=3) == [b"again"]
+    assert cluster.values(write_replicas[2], b"k", r=3) == [b"again"]
     held = [decode_record(body).siblings for body in cluster.bodies(b"k") if body]
     assert [len(siblings) for siblings in held] == [1, 1, 1], "and the tombstone is collected once more"
 
@@ -416,17 +416,17 @@ class Moving:
 
     def __init__(self, size: int) -> None:
         self.cluster = SmallCluster(size=size, partitions=4, anti_entropy=True)
-        self.homes, self.fallbacks = self.cluster.preference_list(KEY)
-        self.target = self.homes[1]
+        self.write_replicas, self.fallbacks = self.cluster.preference_list(KEY)
+        self.target = self.write_replicas[1]
         self.ended: Callable[[], bool] = lambda: True
         self.answers: list[PutResult | Failure] = []
 
     def stock(self) -> None:
         """The value, and others beside it, so that there is something to move before and after it."""
         for key in (b"a", KEY, b"z"):
-            assert isinstance(self.cluster.put(self.homes[0], key, b"v", w=2), PutResult)
+            assert isinstance(self.cluster.put(self.write_replicas[0], key, b"v", w=2), PutResult)
         self.cluster.world.run(50)
-        read = self.cluster.get(self.homes[0], KEY, r=2)
+        read = self.cluster.get(self.write_replicas[0], KEY, r=2)
         assert isinstance(read, GetResult) and read.siblings
         self.context = read.context
 
@@ -455,19 +455,19 @@ class Moving:
         """Let everything come to its end; was the delete acknowledged?"""
         cluster, acknowledged = self.cluster, self.acknowledged()
         left = [] if acknowledged else [b"v"]
-        for number in self.homes * 2:
+        for number in self.write_replicas * 2:
             found = cluster.get(number, KEY, r=2)
             if isinstance(found, GetResult):
                 assert [sibling.value for sibling in found.siblings] == left, "no quorum reads it again"
         self.run_on(STEPS_MAX)
         cluster.heal()
-        for number, other in combinations(self.homes, 2):
+        for number, other in combinations(self.write_replicas, 2):
             while cluster.nodes[number].anti_entropy.exchanging:
                 cluster.world.run(100)
             exchange(cluster, number, other)
         cluster.world.run(1_000)  # Whoever awaited hints has asked by then whether there are more.
         bodies = cluster.bodies(KEY)
-        assert len({bodies[number - 1] for number in self.homes}) == 1
+        assert len({bodies[number - 1] for number in self.write_replicas}) == 1
         assert cluster.values(self.target, KEY, r=3) == left
         assert cluster.values(self.target, b"a", r=3) == cluster.values(self.target, b"z", r=3) == [b"v"]
         return acknowledged
@@ -479,7 +479,7 @@ def being_filled() -> Moving:
     cluster, target = moving.cluster, moving.target
     cluster.wipe(target)
     cluster.join(target)
-    moving.ended = lambda: not cluster.nodes[target].filling.urgent  # All that can be had is there.
+    moving.ended = lambda: not cluster.nodes[target].bootstrap.urgent  # All that can be had is there.
     return moving
 
 
@@ -497,9 +497,9 @@ def hints_going_home() -> Moving:
 def _exchanging(initiator: int, peer: int) -> Moving:
     """`peer` and `initiator` are places in the preference list; the second home lacks everything."""
     moving = Moving(3)
-    cluster, homes = moving.cluster, moving.homes
-    cluster.cut(homes[1], homes[0])
-    cluster.cut(homes[1], homes[2])
+    cluster, write_replicas = moving.cluster, moving.write_replicas
+    cluster.cut(write_replicas[1], write_replicas[0])
+    cluster.cut(write_replicas[1], write_replicas[2])
     moving.stock()
     for number in cluster.nodes:
         cluster.nodes[number].anti_entropy.stop()
@@ -509,7 +509,7 @@ def _exchanging(initiator: int, peer: int) -> Moving:
         # What is kept for it is lost, so that only the exchange can bring it.
         lose_hints(cluster, number)
     cluster.heal()
-    under_way = started(cluster, homes[initiator], homes[peer])
+    under_way = started(cluster, write_replicas[initiator], write_replicas[peer])
     moving.ended = lambda: bool(under_way.ended)
     return moving
 
@@ -535,7 +535,7 @@ def test_a_delete_at_every_step_of_a_transfer_is_not_lost(begin: Callable[[], Mo
     for step in tried:
         moving = begin()
         moving.run_on(step)
-        moving.delete(moving.homes[through])
+        moving.delete(moving.write_replicas[through])
         acknowledged += moving.check()
     assert 2 * acknowledged > len(tried), "few of them were refused"
 
@@ -549,7 +549,7 @@ def test_a_delete_that_the_receiver_is_not_told_of_is_not_lost(begin: Callable[[
     for step in range(steps + 1):
         moving = begin()
         moving.run_on(step)
-        cluster, target, third = moving.cluster, moving.homes[1], moving.homes[2]
+        cluster, target, third = moving.cluster, moving.write_replicas[1], moving.write_replicas[2]
         moving.delete(third)
         # On its way to the target it is lost, and so is the connection in a moment.
         cluster.cut_links |= {(third, target), (target, third)}

@@ -179,18 +179,18 @@ def test_pipelined_puts_take_effect_in_their_order_through_any_node(conflicts: s
     cluster = SmallCluster(size=5)
     configure(cluster, conflicts=conflicts)
     cluster.world.run(20)
-    homes, fallbacks = cluster.preference_list(b"k")
-    for index, home in enumerate(homes):
+    write_replicas, fallbacks = cluster.preference_list(b"k")
+    for index, home in enumerate(write_replicas):
         cluster.delay_ms[home] = 10 - 4 * index
         cluster.ports[home].skew_ms = -50 * index
-    for coordinator in (*homes, *fallbacks):
+    for coordinator in (*write_replicas, *fallbacks):
         replies: list[Any] = []
         for number in range(7):
             request = PutRequest(b"b", b"k", b"%d from n%d" % (number, coordinator))
             cluster.nodes[coordinator].put(request, replies.append)
         cluster.world.run(200)
         assert len(replies) == 7 and all(isinstance(reply, PutResult) for reply in replies)
-        assert cluster.values(homes[0], b"k", r=3) == [b"6 from n%d" % coordinator]
+        assert cluster.values(write_replicas[0], b"k", r=3) == [b"6 from n%d" % coordinator]
 
 
 # --- Concurrent puts never replace each other in a circle. Each seed is one order of messages.

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.limits import ENDED_MAX
-from quorate.dynamo.quorum.messages import Contested
+from quorate.dynamo.quorum.messages import Conflict
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.node.batches.messages import WriteBatch
 from quorate.node.crdt.arrivals import Arrivals
@@ -142,7 +142,7 @@ def reply_to_reset_write(conflicts: str, before: str, write: str, values: list[b
         cluster.nodes[third].put(PutRequest(b"b", b"{k}0", value), answers.append)
         cluster.world.run(3)
         if (first, third) in cluster.held:
-            cluster.held[first, third] = [one for one in cluster.held[first, third] if isinstance(one, Contested)]
+            cluster.held[first, third] = [one for one in cluster.held[first, third] if isinstance(one, Conflict)]
             cluster.release(first, third)
         cluster.world.run(5)
     cluster.release(third, second)
@@ -243,7 +243,7 @@ def test_an_overtaken_put_replaces_what_was_acknowledged_before(conflicts: str, 
 
 
 @pytest.mark.sources
-def test_an_overtaken_put_that_leaves_older_cells_is_caught() -> None:
+def test_an_overtaken_put_that_leaves_older_elements_is_caught() -> None:
     with caught("an-overtaken-put-leaves-older-cells"):
         test_an_overtaken_put_replaces_what_was_acknowledged_before("siblings", "INCRBY @ 5", False)
 
@@ -350,7 +350,7 @@ def test_an_increment_that_has_read_the_put_stays() -> None:
 
 @always_writable
 @pytest.mark.parametrize("missed", ["INCRBY @ 5", "SADD @ a"])
-def test_a_delete_of_its_value_overtakes_the_put_and_leaves_older_cells(conflicts: str, missed: str) -> None:
+def test_a_delete_of_its_value_overtakes_the_put_and_leaves_older_elements(conflicts: str, missed: str) -> None:
     cluster, answers = SlowLinks(conflicts), []
     first, second, third = cluster.first, cluster.second, third_of(cluster)
     cluster.held = {link: [] for other in (first, second) for link in ((other, third), (third, other))}
@@ -390,7 +390,7 @@ def test_one_replica_can_forbid_a_second_round_whatever_the_others_report(operat
     cluster.nodes[third].put(PutRequest(b"b", b"{k}0", b"100", w=3, operation=operation), answers.append)
     cluster.world.run(3)
     for replica, ended in ((first, (operation,)), (second, tuple(range(100, 100 + ENDED_MAX)))):
-        [report] = [one for one in cluster.held.pop((replica, third)) if isinstance(one, Contested)]
+        [report] = [one for one in cluster.held.pop((replica, third)) if isinstance(one, Conflict)]
         cluster.transmit(replica, third, replace(report, others=replace(report.others, ended=ended)))
     cluster.world.run(20)
     assert isinstance(answers[0], Failure) and answers[0].kind == "unknown"

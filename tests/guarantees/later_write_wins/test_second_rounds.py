@@ -21,9 +21,9 @@ from quorate.dynamo.versions.dotted_version_vectors import (
 from quorate.dynamo.versions.record import Record, Sibling
 from quorate.dynamo.versions.write_rules import Rules
 from quorate.node.crdt.changes import ASSIGN, Change
-from quorate.node.crdt.elements import value_cells
+from quorate.node.crdt.elements import value_elements
 from quorate.node.crdt.missed_writes import FirstEvent, replies_of
-from quorate.node.crdt.writes import CellWrite
+from quorate.node.crdt.writes import ElementWrite
 from tests.guarantees.support.clusters import configure, record_at
 from tests.guarantees.support.commands import PUTS, always_writable
 from tests.guarantees.support.links import SlowLinks
@@ -444,8 +444,8 @@ def test_an_attempt_that_a_partition_holds_back_for_long_stays_hidden() -> None:
 # --- The second round of a write to a collection leaves later assignments.
 
 
-def written(record: Record, actor: int, time: int, *changes: Change) -> tuple[CellWrite, list, Record]:
-    write = CellWrite(record, actor, time, 0)
+def written(record: Record, actor: int, time: int, *changes: Change) -> tuple[ElementWrite, list, Record]:
+    write = ElementWrite(record, actor, time, 0)
     replies = replies_of(write, [changes])
     return write, replies, write.result()
 
@@ -456,6 +456,6 @@ def test_only_the_members_that_still_stand_are_assigned_again() -> None:
     changes = (Change(ASSIGN, b"ha", b"first"), Change(ASSIGN, b"hb", b"first"))
     write, replies, sent = written(base, 1, 3, *changes)
     *_, later = written(sent, 2, 4, Change(ASSIGN, b"ha", b"later"))
-    second = CellWrite(sync(later, missed), 1, 5, 0)
+    second = ElementWrite(sync(later, missed), 1, 5, 0)
     FirstEvent(write, base, sent, replies).complete(second, [changes], [later, missed], Rules())
-    assert [cell.value for cell in value_cells(second.result().cells)] == [b"later", b"first", b"0"]
+    assert [element.value for element in value_elements(second.result().elements)] == [b"later", b"first", b"0"]

@@ -15,7 +15,7 @@ from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.dotted_version_vectors import live_siblings, with_lifetime
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
-from quorate.node.store import LifetimeRequest, LifetimeResult
+from quorate.node.store import ExpiryRequest, ExpiryResult
 from quorate.node.tombstones.rules import collected
 from tests.guarantees.support.clusters import record_at
 from tests.guarantees.support.commands import always_writable, every_kind
@@ -33,10 +33,10 @@ MOMENTS_MS = range(8)
 """A change takes four milliseconds here, the read of it two."""
 
 
-def change(cluster: SmallCluster, node: int, expiry_ms: int) -> LifetimeResult:
-    request = LifetimeRequest(b"b", b"k", expiry_ms)
-    result = cluster.call(lambda reply: cluster.nodes[node].change_lifetime(request, reply))
-    assert isinstance(result, LifetimeResult), result
+def change(cluster: SmallCluster, node: int, expiry_ms: int) -> ExpiryResult:
+    request = ExpiryRequest(b"b", b"k", expiry_ms)
+    result = cluster.call(lambda reply: cluster.nodes[node].change_expiry(request, reply))
+    assert isinstance(result, ExpiryResult), result
     return result
 
 
@@ -57,17 +57,19 @@ def in_an_hour(cluster: SmallCluster) -> int:
 def test_a_put_that_races_with_a_change_of_the_lifetime_stays(conflicts: str, expiring: str) -> None:
     for moment_ms in MOMENTS_MS:
         cluster = SmallCluster(5, defaults=BucketProperties(n=3, r=2, w=2, conflicts=conflicts))
-        homes, others = cluster.preference_list(b"k")
-        through = {"the coordinator": homes[0], "another replica": homes[1]}.get(expiring, others[0])
-        cluster.put(homes[0], b"k", b"old")
-        old = cluster.get(homes[0], b"k")
+        write_replicas, others = cluster.preference_list(b"k")
+        through = {"the coordinator": write_replicas[0], "another replica": write_replicas[1]}.get(expiring, others[0])
+        cluster.put(write_replicas[0], b"k", b"old")
+        old = cluster.get(write_replicas[0], b"k")
         replies: list[Any] = []
-        cluster.nodes[through].change_lifetime(LifetimeRequest(b"b", b"k", in_an_hour(cluster)), replies.append)
+        cluster.nodes[through].change_expiry(ExpiryRequest(b"b", b"k", in_an_hour(cluster)), replies.append)
         cluster.world.run(moment_ms)
-        assert isinstance(cluster.put(homes[0], b"k", b"new", old.context), PutResult)
+        assert isinstance(cluster.put(write_replicas[0], b"k", b"new", old.context), PutResult)
         cluster.world.run(100)
-        assert isinstance(replies[0], LifetimeResult)
-        assert cluster.values(homes[0], b"k", r=3) == [b"new"], f"undone by a change that began {moment_ms} ms before"
+        assert isinstance(replies[0], ExpiryResult)
+        assert cluster.values(write_replicas[0], b"k", r=3) == [b"new"], (
+            f"undone by a change that began {moment_ms} ms before"
+        )
 
 
 def test_the_later_change_counts_on_all_replicas_and_none_is_lost() -> None:

@@ -16,7 +16,7 @@ from quorate.server.runtime.first_connections import awaited_peers, wait_for_pee
 from tests.guarantees.support.clusters import configure
 from tests.guarantees.support.commands import always_writable
 from tests.planted_bugs import caught
-from tests.unit.filling_cluster import KEYS, filled, set_bucket, until_filled
+from tests.unit.bootstrap_cluster import KEYS, filled, set_bucket, until_filled
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import EU, US, Regions
 from tests.unit.small_cluster import SmallCluster
@@ -30,46 +30,46 @@ KEY = b"cart"
 def with_homes_down(down: int, size: int = 6) -> tuple[SmallCluster, list[int], list[int]]:
     """(cluster, home replicas, fallbacks) of a key that all three home replicas have acknowledged."""
     cluster = SmallCluster(size=size)
-    homes, fallbacks = cluster.preference_list(KEY)
-    assert isinstance(cluster.put(homes[0], KEY, b"100 things", w=3), PutResult)
-    for home in homes[:down]:
+    write_replicas, fallbacks = cluster.preference_list(KEY)
+    assert isinstance(cluster.put(write_replicas[0], KEY, b"100 things", w=3), PutResult)
+    for home in write_replicas[:down]:
         cluster.kill(home)
-    return cluster, homes, fallbacks
+    return cluster, write_replicas, fallbacks
 
 
 def is_unavailable(answer: GetResult | Failure) -> bool:
     return isinstance(answer, Failure) and answer.kind == "unavailable"
 
 
-def absent_key(cluster: SmallCluster, homes: list[int]) -> bytes:
+def absent_key(cluster: SmallCluster, write_replicas: list[int]) -> bytes:
     """A key that nobody has written, with these home replicas."""
-    return next(b"k%d" % i for i in range(999) if set(cluster.preference_list(b"k%d" % i)[0]) == set(homes))
+    return next(b"k%d" % i for i in range(999) if set(cluster.preference_list(b"k%d" % i)[0]) == set(write_replicas))
 
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("r", [1, 2, 3])
 def test_without_a_home_replica_a_read_is_unavailable(r: int) -> None:
-    cluster, homes, fallbacks = with_homes_down(3)
+    cluster, write_replicas, fallbacks = with_homes_down(3)
     for number in fallbacks:
         failure = cluster.get(number, KEY, r)
         assert is_unavailable(failure) and isinstance(failure, Failure)
-        assert failure.missing == [f"n{home}" for home in sorted(homes)]
+        assert failure.missing == [f"n{home}" for home in sorted(write_replicas)]
 
 
 def test_a_value_is_found_as_long_as_one_home_replica_is_there() -> None:
-    cluster, homes, fallbacks = with_homes_down(2)
-    for number in (homes[2], *fallbacks):
+    cluster, write_replicas, fallbacks = with_homes_down(2)
+    for number in (write_replicas[2], *fallbacks):
         assert cluster.values(number, KEY, r=3) == [b"100 things"]
 
 
 @pytest.mark.parametrize("down", [0, 1, 2])
 def test_not_found_takes_r_home_replicas(down: int) -> None:
-    cluster, homes, fallbacks = with_homes_down(3)
-    for home in homes[down:]:
+    cluster, write_replicas, fallbacks = with_homes_down(3)
+    for home in write_replicas[down:]:
         cluster.join(home)
     cluster.world.run(10)
-    never = absent_key(cluster, homes)
-    for number in (homes[2], *fallbacks):
+    never = absent_key(cluster, write_replicas)
+    for number in (write_replicas[2], *fallbacks):
         for r in (1, 2, 3):
             answer = cluster.get(number, never, r)
             assert is_unavailable(answer) if r > 3 - down else answer == GetResult(answer.context, []), (number, r)
@@ -98,10 +98,10 @@ def test_what_one_fallback_holds_is_found_through_the_others() -> None:
 @pytest.mark.extended
 def test_a_bounded_number_of_fallbacks_is_asked() -> None:
     """With two home replicas down each read of an absent key comes this way."""
-    cluster, homes, _ = with_homes_down(2, size=12)
-    never = absent_key(cluster, homes)
+    cluster, write_replicas, _ = with_homes_down(2, size=12)
+    never = absent_key(cluster, write_replicas)
     cluster.sent.clear()
-    assert is_unavailable(cluster.get(homes[2], never, r=2))
+    assert is_unavailable(cluster.get(write_replicas[2], never, r=2))
     assert sum(isinstance(message, HintedRead | Read) for _, _, message in cluster.sent) == 3
 
 
@@ -136,7 +136,9 @@ def _restarted_together(name: bytes = b"k%d") -> tuple[SmallCluster, list[bytes]
         assert isinstance(cluster.put(1, key, b"value"), PutResult)
     cluster.come_back(2, 3)
     cluster.world.run(30)
-    assert sum(sum(homes.values()) for homes in cluster.hints().values()) > 100, "some must be on the way still"
+    assert sum(sum(write_replicas.values()) for write_replicas in cluster.hints().values()) > 100, (
+        "some must be on the way still"
+    )
     cluster.delay_ms.update({1: 3, 4: 3, 5: 3})
     return cluster, keys[::-1][:60]
 
@@ -153,7 +155,7 @@ def test_what_was_written_meanwhile_is_found_and_can_be_deleted() -> None:
     cluster.world.run(60_000)
     assert not any(cluster.hints().values())
     assert [cluster.values(2, key, r=3) for key in keys[30:]] == [[]] * 30
-    assert not cluster.nodes[2].filling.owing, "those who had hints say when they are home"
+    assert not cluster.nodes[2].bootstrap.owing, "those who had hints say when they are home"
 
 
 @pytest.mark.slow

@@ -11,8 +11,8 @@ from quorate.base.failure import Failure
 from quorate.data.session import Session as DataSession
 from quorate.dynamo.quorum.messages import ForwardPut, ForwardReply
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
-from quorate.node.consensus.expiry import change_register_lifetime
-from quorate.node.store import LifetimeRequest
+from quorate.node.consensus.expiry import change_register_expiry
+from quorate.node.store import ExpiryRequest
 from tests.planted_bugs import caught
 from tests.unit.redis_cluster import TaggedCluster
 from tests.unit.resp_session import Session, command
@@ -47,16 +47,16 @@ def _heal_and_read(cluster: SmallCluster, key: bytes) -> list[bytes]:
 )
 def test_a_failed_put_is_unknown_exactly_if_its_value_exists(states: str, options, kind: str, left) -> None:
     cluster = SmallCluster(size=len(states.split()))
-    homes, fallbacks = cluster.preference_list(b"k")
+    write_replicas, fallbacks = cluster.preference_list(b"k")
     faults = {
         "up": lambda _: None,
-        "cut": partial(cluster.cut, homes[0]),
+        "cut": partial(cluster.cut, write_replicas[0]),
         "dead": cluster.kill,
         "silent": cluster.muted.add,
     }
-    for node, state in zip(homes + fallbacks, states.split(), strict=True):
+    for node, state in zip(write_replicas + fallbacks, states.split(), strict=True):
         faults[state](node)
-    result = cluster.put(homes[0], b"k", b"v", **options)
+    result = cluster.put(write_replicas[0], b"k", b"v", **options)
     assert isinstance(result, Failure) and result.kind == kind
     assert {f"n{node}" for node in cluster.muted} <= set(result.missing)
     assert left or cluster.hints() == {}
@@ -67,10 +67,10 @@ def test_a_failed_put_is_unknown_exactly_if_its_value_exists(states: str, option
 @pytest.mark.parametrize("is_fallback", [False, True])
 def test_a_disk_that_fails_under_the_coordinator_makes_the_outcome_unknown(is_fallback: bool) -> None:
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(b"k")
-    for home in homes if is_fallback else ():
+    write_replicas, fallbacks = cluster.preference_list(b"k")
+    for home in write_replicas if is_fallback else ():
         cluster.kill(home)
-    coordinator, w = (fallbacks[0], 1) if is_fallback else (homes[0], 2)
+    coordinator, w = (fallbacks[0], 1) if is_fallback else (write_replicas[0], 2)
     cluster.engines[coordinator].failure = StorageError("Input/output error")
     result = cluster.put(coordinator, b"k", b"v", w=w)
     assert isinstance(result, Failure) and result.kind == "unknown"
@@ -205,8 +205,8 @@ def test_an_expire_that_meets_a_conversion_is_unavailable_and_changes_nothing(cr
     cluster, replies = TaggedCluster(), []
     node = getattr(cluster, origin)
     before = cluster.call(node, f"{creation}; TTL b:k")
-    request = LifetimeRequest(b"b", b"k", cluster.ports[node].wall_ms() + 100_000)
-    change_register_lifetime(cluster.nodes[node].coordinator.put, request, 1_000, replies.append)
+    request = ExpiryRequest(b"b", b"k", cluster.ports[node].wall_ms() + 100_000)
+    change_register_expiry(cluster.nodes[node].coordinator.put, request, 1_000, replies.append)
     cluster.world.run(1_000)
     assert [one.kind for one in replies] == ["unavailable"]
     assert cluster.call(node, "TTL b:k") == before

@@ -13,14 +13,14 @@ from quorate.base.failure import Failure
 from quorate.cli.connections.link import Link
 from quorate.client.wire.commands import cluster_command, delete_command, operation_id, put_command
 from quorate.client.wire.protocol import Command
-from quorate.dynamo.quorum.messages import Contested, Write
+from quorate.dynamo.quorum.messages import Conflict, Write
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.versions.context import decode_context
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, decode_record
 from quorate.node.messages import Message
 from quorate.node.retries import retention
-from quorate.node.store import LifetimeRequest
+from quorate.node.store import ExpiryRequest
 from quorate.node.tombstones.messages import HoldsAsk
 from tests.conftest import PATIENT_TIMEOUT_MS
 from tests.conftest import Cluster as RealCluster
@@ -403,7 +403,7 @@ def test_a_late_attempt_does_not_bring_back_a_removed_lifetime(conflicts: str, n
     cluster = started()
     cluster.isolate(nodes[0])
     put_alone(cluster, nodes[1], b"v", operation=7, ttl_ms=20_000)
-    cluster.call(lambda reply: cluster.nodes[nodes[1]].change_lifetime(LifetimeRequest(b"b", b"k"), reply))
+    cluster.call(lambda reply: cluster.nodes[nodes[1]].change_expiry(ExpiryRequest(b"b", b"k"), reply))
     put_alone(cluster, nodes[0], b"v", operation=7, ttl_ms=20_000)
     heal(cluster)
     cluster.convert(conflicts)
@@ -426,7 +426,7 @@ class LateSecondRound(ConversionCluster):
         super().__init__(3)
 
     def transmit(self, sender: int, target: int, message: Message) -> None:
-        is_news = target == self.late and (isinstance(message, Contested) or self._settles(message))
+        is_news = target == self.late and (isinstance(message, Conflict) or self._settles(message))
         if is_news or (sender == self.late and isinstance(message, HoldsAsk)):
             self.delayed.append((sender, target, message))
         else:

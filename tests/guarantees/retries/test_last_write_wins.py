@@ -173,7 +173,7 @@ def test_a_retry_of_the_winner_is_not_written_again() -> None:
 @pytest.mark.parametrize(
     ("winner", "addition", "left"), [("SET @ 7", "INCR @", [b"7"]), ("SET @ 7; DEL @", "SADD @ a", [])]
 )
-def test_the_loser_is_collected_beside_cells(winner: str, addition: str, left: list[bytes]) -> None:
+def test_the_loser_is_collected_beside_elements(winner: str, addition: str, left: list[bytes]) -> None:
     cluster, first, _ = race(winner)
     cluster.call(first, on_numbered_key(0, addition))
     record = collected(decode_record(cluster.bodies(RACED_KEY)[first - 1]), cluster.ports[first].wall_ms() + YEAR_MS)

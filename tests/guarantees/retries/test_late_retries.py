@@ -16,7 +16,7 @@ from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS
 from quorate.node.retries import late_attempts
 from quorate.node.retries.deduplication_store import ENDINGS, IN_DOUBT
-from quorate.node.retries.messages import EndingsAsk
+from quorate.node.retries.messages import DeduplicationAsk
 from tests.guarantees.support.clusters import isolate
 from tests.guarantees.support.commands import PUTS, always_writable
 from tests.guarantees.support.links import EU, US, Regions, SlowLinks
@@ -54,7 +54,7 @@ class Split(RedisCluster):
         self.part(*self.near)
 
     def transmit(self, sender, target, message) -> None:
-        if isinstance(message, EndingsAsk):
+        if isinstance(message, DeduplicationAsk):
             self.asked += 1
         super().transmit(sender, target, message)
 

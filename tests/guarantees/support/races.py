@@ -1,4 +1,4 @@
-"""Races of a put with writes of cells on links with random delays, and the serial orders that could explain them."""
+"""Races of a put with writes of elements on links with random delays, and the serial orders that could explain them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ WRITES = {
     "HSET @ n 1": "HGET @ n",
     "SADD @ n": "SCARD @",
 }
-"""Each write of cells, and the read of its result."""
+"""Each write of elements, and the read of its result."""
 PUTS = ["SET @ 100", "KV.PUT @ 100 OP #", "KV.DEL @ OP #", "KV.DEL @", "DEL @"]
 State = tuple[str, int] | None
 """The write that suits the key's type, and the number that the key holds."""

@@ -9,8 +9,8 @@ from quorate.base.failure import Failure
 from quorate.base.ports import Space
 from quorate.node.store import NO_REMEDY, Remedy
 from quorate.node.transactions.commit_records import FORGET_AFTER_MS
+from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.cluster_client import server_of
-from tests.unit.filling_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.register_cluster import cut_off, lose
 from tests.unit.transaction_cluster import Client
@@ -51,7 +51,7 @@ class TransferCluster(MembershipCluster):
         self.transfer(target)
         for number in lost:
             hints = self.nodes[number].storage.hints
-            hints.by_home.clear()
+            hints.by_replica.clear()
             data = self.engines[number].data
             for key in [key for key in data if key[0] == Space.HINTS]:
                 del data[key]

@@ -17,12 +17,12 @@ from quorate.cli.inspection.problems import problems_of
 from quorate.cli.recovery.partial_restore import with_trace
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.node.node import Node
-from quorate.node.store import Admin, BucketGenerationStep, MembershipChange
+from quorate.node.store import Admin, BucketEpochStep, MembershipChange
 from quorate.node.transactions.emptied_note import EMPTIED_KEY
 from quorate.node.transactions.traced_buckets import TRACES_KEY
 from tests.guarantees.support.transfers import ACCEPT, EU, TransferCluster, named
 from tests.unit import small_cluster
-from tests.unit.filling_cluster import set_bucket
+from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.register_cluster import lose
 from tests.unit.transaction_cluster import Client
 
@@ -64,7 +64,7 @@ def until_filled(cluster: TransferCluster, *unreadable: str) -> None:
     def filled() -> bool:
         assert [read(cluster, key) for key in unreadable] == ["refused"] * len(unreadable)
         nodes = [cluster.nodes[number] for number in cluster.running()]
-        return not any(node.filling.partitions or node.storage.emptied.votes_forgotten() for node in nodes)
+        return not any(node.bootstrap.partitions or node.storage.emptied.votes_forgotten() for node in nodes)
 
     cluster.run_until(filled, "they are filled", 60_000, 100)
 
@@ -83,8 +83,8 @@ def key_on(cluster: TransferCluster, bucket: str, replicas: set[int], without: S
     view = cluster.nodes[1].view
     for index in count():
         partition = view.ring.partition_of_slot(slot_of_name(canonical_name(bucket.encode(), b"k%d" % index)))
-        homes = set(view.bucket(bucket.encode()).placements[partition].homes)
-        if replicas <= homes and homes.isdisjoint(without):
+        write_replicas = set(view.bucket(bucket.encode()).placements[partition].write_replicas)
+        if replicas <= write_replicas and write_replicas.isdisjoint(without):
             return f"{bucket}:k{index}"
         assert index < 1_000
     raise AssertionError
@@ -176,8 +176,8 @@ def test_the_operator_deletes_the_bucket_and_restores_it_immediately() -> None:
     assert noted(cluster) == warned(cluster) == []
 
 
-def step(cluster: TransferCluster, name: BucketGenerationStep, bucket: bytes = b"b", staged: int = 0) -> Any:
-    return cluster.call(lambda reply: cluster.nodes[2].change_bucket_generation(bucket, name, staged, reply))
+def step(cluster: TransferCluster, name: BucketEpochStep, bucket: bytes = b"b", staged: int = 0) -> Any:
+    return cluster.call(lambda reply: cluster.nodes[2].change_bucket_epoch(bucket, name, staged, reply))
 
 
 def replace_keys(cluster: TransferCluster, bucket: bytes = b"b") -> None:
@@ -224,7 +224,7 @@ def test_a_rollback_that_has_not_heard_of_the_loss_returns_to_refused_keys() -> 
     for number in (1, 3):
         cluster.kill(number)
     cluster.world.run(SETTLED_MS)
-    change = cluster.nodes[2].change_bucket_generation
+    change = cluster.nodes[2].change_bucket_epoch
     assert isinstance(cluster.call(lambda reply: change(b"b", "rollback", 0, reply, True)), Admin)
     cluster.come_back(1, 3)
     cluster.world.run(SETTLED_MS)
@@ -375,7 +375,7 @@ def until_released(cluster: TransferCluster) -> None:
     def filled() -> bool:
         assert not warned(cluster)
         nodes = [cluster.nodes[number] for number in cluster.running()]
-        return not any(node.filling.partitions or node.storage.emptied.votes_forgotten() for node in nodes)
+        return not any(node.bootstrap.partitions or node.storage.emptied.votes_forgotten() for node in nodes)
 
     cluster.run_until(filled, "they are filled")
     cluster.world.run(200)

@@ -15,7 +15,7 @@ from quorate.node.consensus.registers import pending_in
 from quorate.node.store import NO_REMEDY, Admin, MembershipChange, Remedy
 from quorate.node.transactions import traced_buckets
 from tests.guarantees.support.transfers import ACCEPT, EU, TransferCluster, named
-from tests.unit.filling_cluster import set_bucket
+from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.register_cluster import cut_off, lose
 from tests.unit.transaction_cluster import Client
 
@@ -122,7 +122,7 @@ def test_every_affected_bucket_must_be_deleted() -> None:
     lose(cluster, EU)
     assert named(cluster.force()) == ["b", "c"]
     assert named(cluster.force(remedy=Remedy(("b",)))) == ["c"]
-    assert cluster.nodes[2].view.bucket_generations.changed == 0
+    assert cluster.nodes[2].view.bucket_epochs.changed == 0
 
 
 @pytest.mark.extended
@@ -253,7 +253,7 @@ def test_members_with_new_disks_count_as_lost_until_they_vote_again() -> None:
     for number in (1, 3):
         cluster.wipe(number)
     cluster.come_back(1, 3)
-    cluster.run_until(lambda: not any(node.filling.partitions for node in cluster.nodes.values()), "they are filled")
+    cluster.run_until(lambda: not any(node.bootstrap.partitions for node in cluster.nodes.values()), "they are filled")
     lose(cluster, (3,))
     refusal = cluster.force((3,))
     assert named(refusal) == ["b"] and "n1: not filled" in refusal.message

@@ -50,7 +50,7 @@ class Story:
         return self.cluster.locate(*split_name(key.encode()))
 
     def replicas(self, key: str) -> set[int]:
-        return {*self.cluster.rings.newest.placement(self.locate(key)).homes}
+        return {*self.cluster.rings.newest.placement(self.locate(key)).write_replicas}
 
     def send(self, dialogue: Dialogue[Answer], node: int = 0) -> list[Answer]:
         answers: list[Answer] = []
@@ -186,7 +186,7 @@ def test_a_transaction_that_writes_one_key_keeps_its_hold_on_a_key_that_it_reads
 @pytest.mark.extended
 def test_a_replica_that_missed_the_commit_syncs_the_write_that_brings_it() -> None:
     story = Story()
-    first, *_, last = story.cluster.rings.newest.placement(story.locate(story.primary)).homes
+    first, *_, last = story.cluster.rings.newest.placement(story.locate(story.primary)).write_replicas
     story.cluster.kill(last)
     story.transfer_until(APPLY)
     story.cluster.start(last)

@@ -13,7 +13,7 @@ from quorate.base.keyspace import storage_key
 from quorate.base.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX, ENDED_MAX, SIBLINGS_MAX
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.quorum.get_operation import result_of
-from quorate.dynamo.quorum.messages import Contested, ForwardPut, ForwardReply, Write
+from quorate.dynamo.quorum.messages import Conflict, ForwardPut, ForwardReply, Write
 from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.actor import make_actor
@@ -82,14 +82,14 @@ def _race(source: str) -> tuple[HoldingCluster, Context]:
     cluster = HoldingCluster(3)
     cluster.put(1, b"k", b"before", w=3)
     answers: list[Any] = []
-    cluster.holds = lambda sender, target, message: isinstance(message, (Write, Contested))
+    cluster.holds = lambda sender, target, message: isinstance(message, (Write, Conflict))
     for node, value in ((2, b"slow"), (1, b"fast")):
         cluster.nodes[node].put(PutRequest(b"b", b"k", value), answers.append)
         cluster.world.run(2)
     cluster.held = [envelope for envelope in cluster.held if envelope[1] != 3]
     cluster.holds = lambda sender, target, message: False
     cluster.release()
-    cluster.holds = lambda sender, target, message: target == 2 and isinstance(message, (Write, Contested))
+    cluster.holds = lambda sender, target, message: target == 2 and isinstance(message, (Write, Conflict))
     cluster.world.run(10)
     (fast,) = answers
     read = cluster.get(3, b"k")
@@ -97,7 +97,7 @@ def _race(source: str) -> tuple[HoldingCluster, Context]:
     page = cluster.call(lambda reply: cluster.nodes[1].keys(KeysRequest(b"b", values=True), reply))
     context = {"put": fast.context, "get": read.context, "range": page.results[0].context}[source]
     cluster.holds = lambda sender, target, message: False
-    cluster.release(lambda envelope: isinstance(envelope[2], Contested))
+    cluster.release(lambda envelope: isinstance(envelope[2], Conflict))
     cluster.world.run(10)
     cluster.release()
     cluster.world.run(100)
@@ -146,7 +146,7 @@ def test_the_tokens_of_a_register_stay_as_clients_have_them() -> None:
     assert result_of(record, storage_key(0, b"b", b"k"), 0, True).context.shown is None
 
 
-def test_the_context_of_a_write_of_cells_names_only_the_siblings_that_it_has_seen() -> None:
+def test_the_context_of_a_write_of_elements_names_only_the_siblings_that_it_has_seen() -> None:
     record = Record({1: 1, 2: 1}, [Sibling(1, 1, 10, b"5")])
     second_round = Record({1: 1, 2: 2}, [Sibling(2, 2, 20, b"slow")])
     assert without_unseen_rounds(second_round, written_context(record, 0)).clock == {1: 1}

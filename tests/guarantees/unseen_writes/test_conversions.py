@@ -265,11 +265,11 @@ def test_a_hint_from_before_drops_no_sibling(here: bool) -> None:
     """`here`: its holder has become a replica meanwhile, and merges it into its own record."""
     cluster = HoldingCluster(5, strict=False)
     set_conflicts(cluster, "lww")
-    homes, fallbacks = cluster.preference_list(b"k")
-    home, holder = homes[2], fallbacks[0]
+    write_replicas, fallbacks = cluster.preference_list(b"k")
+    home, holder = write_replicas[2], fallbacks[0]
     cluster.cut(home, holder)
     cluster.kill(home)
-    put_beside(cluster, homes[0], b"first", w=3)
+    put_beside(cluster, write_replicas[0], b"first", w=3)
     assert cluster.hints() == {holder: {home: 1}}
     [(stored_key, stored)] = cluster.nodes[holder].storage.hints.page(home, b"", 1)
     cluster.come_back(home)
@@ -279,7 +279,7 @@ def test_a_hint_from_before_drops_no_sibling(here: bool) -> None:
     cluster.cut(home, holder)
     hint = unpack_hint(stored_key, stored)
     cluster.nodes[holder].storage.hints.keep(home, split_hint_key(stored_key)[1], hint.body, hint.flags, 0)
-    put_beside(cluster, homes[0], b"second", w=3)
+    put_beside(cluster, write_replicas[0], b"second", w=3)
     if here:
         changes = {"n": "5", "r": "3", "w": "3"}
         configure(cluster, **changes)

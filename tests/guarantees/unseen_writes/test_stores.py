@@ -343,7 +343,7 @@ def test_a_merge_of_hyperloglogs_does_not_undo_a_delete() -> None:
 def test_a_store_that_is_too_large_for_one_edit_begins_again(
     store: str, kept: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(in_place, "CELLS_MAX", 1)
+    monkeypatch.setattr(in_place, "ELEMENTS_MAX", 1)
     cluster = TaggedCluster()
     for number in range(3, 6):
         cluster.call(cluster.first, on_numbered_key(number, filled(SCORES, 200)))
@@ -384,8 +384,8 @@ def test_a_register_is_combined_with_an_always_writable_key(
 ) -> None:
     cluster = TaggedCluster("conflicts=none")
     is_sorted = creation.startswith("Z")
-    filling = " ".join(f"0 {number}" if is_sorted else str(number) for number in range(members))
-    cluster.call(cluster.first, f"{creation[:4]} day:k {filling}")
+    bootstrap = " ".join(f"0 {number}" if is_sorted else str(number) for number in range(members))
+    cluster.call(cluster.first, f"{creation[:4]} day:k {bootstrap}")
     for delay_ms in range(1, 10):
         cluster.call(cluster.first, on_numbered_key(delay_ms, creation))
         sent = (

@@ -29,7 +29,7 @@ from tests.unit.user_examples import PASSWORD, SHOP, hashed, user
 HERE, ELSEWHERE = "10.0.0.1:5000", "10.0.0.2:5000"
 
 
-class Gate:
+class LockTable:
     """Logins whose hashes are computed when the test says so."""
 
     def __init__(self, password: str | None = "sesame", held: bool = False) -> None:
@@ -68,190 +68,190 @@ def name_of(outcomes: list[Outcome]) -> str:
 
 
 def test_each_user_has_a_password() -> None:
-    gate = Gate()
-    assert name_of(gate.check("default", "sesame")) == "default"
-    assert name_of(gate.check("shop", PASSWORD)) == "shop"
+    lock_table = LockTable()
+    assert name_of(lock_table.check("default", "sesame")) == "default"
+    assert name_of(lock_table.check("shop", PASSWORD)) == "shop"
     for name, password in (("shop", "sesame"), ("default", PASSWORD), ("nobody", PASSWORD), ("shop", "")):
-        assert gate.check(name, password) == [WRONG]
+        assert lock_table.check(name, password) == [WRONG]
 
 
 def test_without_a_password_the_default_user_needs_none() -> None:
-    gate = Gate(password=None)
-    assert gate.logins.initial == DEFAULT
-    assert gate.check("default", "anything") == [DEFAULT]
-    assert gate.check("shop", "anything") == [WRONG]
+    lock_table = LockTable(password=None)
+    assert lock_table.logins.initial == DEFAULT
+    assert lock_table.check("default", "anything") == [DEFAULT]
+    assert lock_table.check("shop", "anything") == [WRONG]
 
 
 def test_right_credentials_are_hashed_once() -> None:
-    gate = Gate(held=True)
-    waiting = [gate.check("shop", PASSWORD, f"10.0.0.{number}:1") for number in range(20)]
-    assert waiting == [[]] * 20 and gate.hashes == 1
-    gate.release()
+    lock_table = LockTable(held=True)
+    waiting = [lock_table.check("shop", PASSWORD, f"10.0.0.{number}:1") for number in range(20)]
+    assert waiting == [[]] * 20 and lock_table.hashes == 1
+    lock_table.release()
     assert {name_of(found) for found in waiting} == {"shop"}
-    assert name_of(gate.check("shop", PASSWORD, "10.0.1.1:1")) == "shop"
-    assert gate.hashes == 1
+    assert name_of(lock_table.check("shop", PASSWORD, "10.0.1.1:1")) == "shop"
+    assert lock_table.hashes == 1
 
 
 def test_all_clients_of_a_host_can_log_in_at_once() -> None:
     """After a restart of the node, before it has seen any of them."""
-    gate = Gate(held=True)
-    waiting = [gate.check("shop", PASSWORD, f"10.0.0.1:{port}") for port in range(1_000)]
-    gate.release()
+    lock_table = LockTable(held=True)
+    waiting = [lock_table.check("shop", PASSWORD, f"10.0.0.1:{port}") for port in range(1_000)]
+    lock_table.release()
     assert {name_of(found) for found in waiting} == {"shop"}
 
 
 def test_a_random_password_needs_no_slow_hash() -> None:
     """So applications can log in while strangers keep the thread busy, and hundreds of them after a restart."""
-    gate = Gate(held=True)
-    gate.logins.renew({"shop": User(passwords=[hashed(), hash_random(b"random", bytes(SALT_BYTES))])})
-    assert name_of(gate.check("shop", "random")) == "shop"
-    assert gate.check("shop", "guess", ELSEWHERE) == [] and gate.hashes == 1
+    lock_table = LockTable(held=True)
+    lock_table.logins.renew({"shop": User(passwords=[hashed(), hash_random(b"random", bytes(SALT_BYTES))])})
+    assert name_of(lock_table.check("shop", "random")) == "shop"
+    assert lock_table.check("shop", "guess", ELSEWHERE) == [] and lock_table.hashes == 1
 
 
 def test_whoever_guesses_cannot_keep_applications_out() -> None:
-    gate = Gate()
-    gate.logins.renew({"shop": User(passwords=[hash_random(b"random", bytes(SALT_BYTES))])})
+    lock_table = LockTable()
+    lock_table.logins.renew({"shop": User(passwords=[hash_random(b"random", bytes(SALT_BYTES))])})
     for number in range(1_000):
-        gate.check("shop", f"guess {number}")
-    assert name_of(gate.check("shop", "random")) == "shop", "also for the first time, and at the same address"
+        lock_table.check("shop", f"guess {number}")
+    assert name_of(lock_table.check("shop", "random")) == "shop", "also for the first time, and at the same address"
 
 
 def test_an_unknown_user_takes_as_long_as_a_known_one() -> None:
-    gate = Gate()
-    gate.check("nobody", PASSWORD)
-    assert gate.hashes == 1
+    lock_table = LockTable()
+    lock_table.check("nobody", PASSWORD)
+    assert lock_table.hashes == 1
 
 
 def test_what_waits_to_be_hashed_is_bounded() -> None:
-    gate = Gate(held=True)
+    lock_table = LockTable(held=True)
     for number in range(HASHES_WAITING_MAX):
-        assert gate.check("shop", f"guess {number}", f"10.0.{number}.1:1") == []
-    [refused] = gate.check("shop", "one more", "10.1.0.1:1")
+        assert lock_table.check("shop", f"guess {number}", f"10.0.{number}.1:1") == []
+    [refused] = lock_table.check("shop", "one more", "10.1.0.1:1")
     assert isinstance(refused, Refusal) and refused.retry_after_ms > 0
-    assert gate.check("default", "sesame") == [DEFAULT], "this takes no hash"
+    assert lock_table.check("default", "sesame") == [DEFAULT], "this takes no hash"
 
 
 def test_guessing_from_many_addresses_keeps_nobody_out() -> None:
     """Strangers want more passwords hashed than can be, from ten addresses. People who come from others get in."""
-    gate = Gate(held=True)
-    mistyped = [gate.check("shop", f"typo {number}", ELSEWHERE) for number in range(2)]
-    gate.release()
-    gate.release()
+    lock_table = LockTable(held=True)
+    mistyped = [lock_table.check("shop", f"typo {number}", ELSEWHERE) for number in range(2)]
+    lock_table.release()
+    lock_table.release()
     assert mistyped == [[WRONG], [WRONG]]
     for second in range(20):
         for number in range(80):
-            gate.check("shop", f"guess {second} {number}", f"10.1.{number % 10}.1:1")
+            lock_table.check("shop", f"guess {second} {number}", f"10.1.{number % 10}.1:1")
         for _ in range(8):
-            gate.release()
-        gate.world.run(1_000)
-    clean = gate.check("shop", PASSWORD, "10.2.0.1:1")
-    gate.release()
+            lock_table.release()
+        lock_table.world.run(1_000)
+    clean = lock_table.check("shop", PASSWORD, "10.2.0.1:1")
+    lock_table.release()
     assert clean == [], "one was being hashed already"
-    gate.release()
+    lock_table.release()
     assert name_of(clean) == "shop"
-    assert HASHES_WAITING_MAX // 2 < len(gate.logins._queue) < HASHES_WAITING_MAX, "the guesses still wait"
-    gate.logins.renew({"shop": SHOP, "anna": user()})
-    again = gate.check("anna", PASSWORD, ELSEWHERE)
-    gate.release()
-    gate.release()
+    assert HASHES_WAITING_MAX // 2 < len(lock_table.logins._queue) < HASHES_WAITING_MAX, "the guesses still wait"
+    lock_table.logins.renew({"shop": SHOP, "anna": user()})
+    again = lock_table.check("anna", PASSWORD, ELSEWHERE)
+    lock_table.release()
+    lock_table.release()
     assert name_of(again) == "anna", "who mistyped a password is not taken for a guesser"
 
 
 def test_whoever_waits_too_long_for_the_hashing_is_refused() -> None:
-    gate = Gate(held=True)
-    gate.check("shop", "guess", HERE)
-    late = gate.check("shop", "another guess", HERE)
-    gate.world.run(WAIT_MAX_MS + 1)
-    gate.release()
+    lock_table = LockTable(held=True)
+    lock_table.check("shop", "guess", HERE)
+    late = lock_table.check("shop", "another guess", HERE)
+    lock_table.world.run(WAIT_MAX_MS + 1)
+    lock_table.release()
     [refused] = late
     assert isinstance(refused, Refusal) and refused.retry_after_ms > 0
-    assert gate.held == []
-    gate.check("shop", PASSWORD)
-    assert len(gate.held) == 1, "the next one has its turn"
+    assert lock_table.held == []
+    lock_table.check("shop", PASSWORD)
+    assert len(lock_table.held) == 1, "the next one has its turn"
 
 
-def guesses_in(gate: Gate, seconds: int, address: str = HERE) -> int:
+def guesses_in(lock_table: LockTable, seconds: int, address: str = HERE) -> int:
     """How many wrong passwords one connection can try in this time: it waits for each answer."""
-    tries, end = 0, gate.world.now_ms + seconds * 1000
-    while gate.world.now_ms < end:
-        found = gate.check("default", f"guess {tries}", address)
+    tries, end = 0, lock_table.world.now_ms + seconds * 1000
+    while lock_table.world.now_ms < end:
+        found = lock_table.check("default", f"guess {tries}", address)
         while not found:
-            gate.world.step()
+            lock_table.world.step()
         assert found == [WRONG]
         tries += 1
     return tries
 
 
 def test_guessing_is_slow_and_harms_nobody_else() -> None:
-    gate = Gate()
-    assert gate.check("default", "sesame") == [DEFAULT]
-    assert guesses_in(gate, 60) <= FREE_FAILURES + 60_000 / FAILURE_MS + 2
-    assert gate.check("default", "sesame") == [DEFAULT], "this was right at this address before"
-    assert name_of(gate.check("shop", PASSWORD, ELSEWHERE)) == "shop"
-    new = gate.check("shop", PASSWORD)
+    lock_table = LockTable()
+    assert lock_table.check("default", "sesame") == [DEFAULT]
+    assert guesses_in(lock_table, 60) <= FREE_FAILURES + 60_000 / FAILURE_MS + 2
+    assert lock_table.check("default", "sesame") == [DEFAULT], "this was right at this address before"
+    assert name_of(lock_table.check("shop", PASSWORD, ELSEWHERE)) == "shop"
+    new = lock_table.check("shop", PASSWORD)
     assert new == [], "a new client at the address of the guesser waits for its turn"
-    gate.world.run(WAIT_MAX_MS)
+    lock_table.world.run(WAIT_MAX_MS)
     assert name_of(new) == "shop"
 
 
 def test_many_guesses_at_once_are_not_faster() -> None:
-    gate = Gate()
+    lock_table = LockTable()
     found: list[list[Outcome]] = []
     for second in range(60):
-        found += [gate.check("default", f"guess {second} {number}") for number in range(100)]
-        gate.world.run(1_000)
+        found += [lock_table.check("default", f"guess {second} {number}") for number in range(100)]
+        lock_table.world.run(1_000)
     assert FREE_FAILURES < found.count([WRONG]) <= FREE_FAILURES + 60_000 / FAILURE_MS + 1
 
 
 def test_whoever_waits_long_enough_begins_anew() -> None:
-    gate = Gate()
+    lock_table = LockTable()
     for number in range(FREE_FAILURES):
-        assert gate.check("default", f"guess {number}") == [WRONG]
-    assert gate.check("default", "guess") == []
-    gate.world.run((FREE_FAILURES + 2) * FAILURE_MS)
-    assert gate.check("default", "guess") == [WRONG]
+        assert lock_table.check("default", f"guess {number}") == [WRONG]
+    assert lock_table.check("default", "guess") == []
+    lock_table.world.run((FREE_FAILURES + 2) * FAILURE_MS)
+    assert lock_table.check("default", "guess") == [WRONG]
 
 
 def test_right_passwords_never_slow_an_address_down() -> None:
-    gate = Gate()
-    gate.logins.renew({f"user{number}": user() for number in range(5 * FREE_FAILURES)})
+    lock_table = LockTable()
+    lock_table.logins.renew({f"user{number}": user() for number in range(5 * FREE_FAILURES)})
     for number in range(5 * FREE_FAILURES):
-        assert name_of(gate.check(f"user{number}", PASSWORD)) == f"user{number}"
+        assert name_of(lock_table.check(f"user{number}", PASSWORD)) == f"user{number}"
 
 
 def test_one_site_is_one_address_and_sites_take_bounded_memory() -> None:
-    gate = Gate()
+    lock_table = LockTable()
     for number in range(FREE_FAILURES):
-        assert gate.check("default", "guess", f"2001:db8::{number}:5000") == [WRONG]
-    assert gate.check("default", "guess", "2001:db8::ffff:5000") == []
-    assert gate.check("default", "guess", "2001:db8:0:1::1:5000") == [WRONG]
+        assert lock_table.check("default", "guess", f"2001:db8::{number}:5000") == [WRONG]
+    assert lock_table.check("default", "guess", "2001:db8::ffff:5000") == []
+    assert lock_table.check("default", "guess", "2001:db8:0:1::1:5000") == [WRONG]
     for number in range(ADDRESSES_MAX + 10):
-        gate.check("default", "guess", f"10.{number >> 8}.{number & 255}.1:5000")
-    assert len(gate.logins._forgiven_ms) <= ADDRESSES_MAX
+        lock_table.check("default", "guess", f"10.{number >> 8}.{number & 255}.1:5000")
+    assert len(lock_table.logins._forgiven_ms) <= ADDRESSES_MAX
 
 
 def test_changes_of_users_hold_for_who_is_logged_in() -> None:
-    gate = Gate()
-    [old] = gate.check("shop", PASSWORD)
-    assert isinstance(old, Login) and gate.logins.renewed(old) is not None
+    lock_table = LockTable()
+    [old] = lock_table.check("shop", PASSWORD)
+    assert isinstance(old, Login) and lock_table.logins.renewed(old) is not None
     second = hashed("another password", 2)
-    gate.logins.renew({"shop": User(SHOP.read, ["orders"], False, [hashed(), second])})
-    renewed = gate.logins.renewed(old)
+    lock_table.logins.renew({"shop": User(SHOP.read, ["orders"], False, [hashed(), second])})
+    renewed = lock_table.logins.renewed(old)
     assert renewed is not None and renewed.account.writes(b"orders") and not renewed.account.writes(b"carts")
-    assert name_of(gate.check("shop", "another password")) == "shop"
-    gate.logins.renew({"shop": User(passwords=[second])})
-    assert gate.logins.renewed(old) is None, "its password was dropped"
-    assert gate.check("shop", PASSWORD) == [WRONG]
-    gate.logins.renew({})
-    assert gate.check("shop", "another password") == [WRONG]
-    assert gate.logins.renewed(DEFAULT) == DEFAULT
+    assert name_of(lock_table.check("shop", "another password")) == "shop"
+    lock_table.logins.renew({"shop": User(passwords=[second])})
+    assert lock_table.logins.renewed(old) is None, "its password was dropped"
+    assert lock_table.check("shop", PASSWORD) == [WRONG]
+    lock_table.logins.renew({})
+    assert lock_table.check("shop", "another password") == [WRONG]
+    assert lock_table.logins.renewed(DEFAULT) == DEFAULT
 
 
 def test_a_user_that_changes_while_its_password_is_hashed() -> None:
-    gate = Gate(held=True)
-    found = gate.check("shop", PASSWORD)
-    gate.logins.renew({})
-    gate.release()
+    lock_table = LockTable(held=True)
+    found = lock_table.check("shop", PASSWORD)
+    lock_table.logins.renew({})
+    lock_table.release()
     assert found == [WRONG]
 
 
@@ -260,23 +260,23 @@ def lines(caplog: pytest.LogCaptureFixture) -> list[str]:
 
 
 def test_a_flood_of_wrong_passwords_is_a_few_lines(caplog: pytest.LogCaptureFixture) -> None:
-    gate = Gate()
+    lock_table = LockTable()
     for number in range(1_000):
-        gate.check("default", f"guess {number}", f"10.0.0.1:{number}")
-    gate.world.run(10 * REPEATED_MS)
+        lock_table.check("default", f"guess {number}", f"10.0.0.1:{number}")
+    lock_table.world.run(10 * REPEATED_MS)
     found = lines(caplog)
     assert found[0] == 'login user=default address=10.0.0.1 result="wrong password"'
     assert 'login user=default address=10.0.0.1 result="too many wrong passwords from this address"' in found
     assert any(" more=" in line for line in found)
     assert len(found) <= 6
-    assert gate.counted.count("logins_refused") == 1_000
+    assert lock_table.counted.count("logins_refused") == 1_000
 
 
 @pytest.mark.extended
 def test_a_flood_from_everywhere_is_bounded_too(caplog: pytest.LogCaptureFixture) -> None:
-    gate = Gate()
+    lock_table = LockTable()
     for number in range(3 * KINDS_MAX):
-        gate.check(f"user{number}\n", "guess", f"10.0.{number >> 8}.{number & 255}:1")
+        lock_table.check(f"user{number}\n", "guess", f"10.0.{number >> 8}.{number & 255}:1")
     found = lines(caplog)
     assert len(found) == KINDS_MAX + 1
     assert OTHERS in found[-1]
@@ -285,12 +285,12 @@ def test_a_flood_from_everywhere_is_bounded_too(caplog: pytest.LogCaptureFixture
 
 def test_who_logs_in_with_the_old_password_can_be_found(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
-    gate = Gate()
-    gate.logins.renew({"shop": User(passwords=[hashed(), hashed("another password", 2)])})
+    lock_table = LockTable()
+    lock_table.logins.renew({"shop": User(passwords=[hashed(), hashed("another password", 2)])})
     for password in (PASSWORD, "another password"):
-        [login] = gate.check("shop", password)
+        [login] = lock_table.check("shop", password)
         assert isinstance(login, Login)
-        gate.logins.welcome(login, HERE)
+        lock_table.logins.welcome(login, HERE)
     assert lines(caplog) == [
         'login user=shop address=10.0.0.1 result="ok, with the old password"',
         "login user=shop address=10.0.0.1 result=ok",

@@ -20,7 +20,7 @@ from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.node.transactions.traces import ANY, WRITTEN
 from quorate.server.backups.parts import Backup, Part
 from quorate.server.backups.verification import BUCKETS_LISTED_MAX
-from tests.unit.filling_cluster import set_bucket
+from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster
 

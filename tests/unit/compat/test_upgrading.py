@@ -140,7 +140,7 @@ def test_a_key_with_a_new_name_goes_to_all_replicas_of_its_new_partition(tmp_pat
     found, present = contents(path), of_value(ledger_in(path).ring).ring
     partition = present.partition_of_slot(slot_of_name(canonical_name(b"default", key)))
     copies = [(1, at) for at in found[Space.DATA]] + [split_hint_key(at) for at in found[Space.HINTS]]
-    assert sorted(number for number, _ in copies) == sorted(JointPlacements(present).of(partition, 3).homes)
+    assert sorted(number for number, _ in copies) == sorted(JointPlacements(present).of(partition, 3).write_replicas)
     assert {split_storage_key(at) for _, at in copies} == {(partition, b"default", key)}
 
 

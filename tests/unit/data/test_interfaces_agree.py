@@ -115,16 +115,16 @@ async def over_http(client: aiohttp.ClientSession, words: Words) -> None:
     name, key, *rest = words
     path = f"/v1/buckets/http/keys/{key[2:]}"
     kind = {"H": "hash", "S": "set", "Z": "sorted-set"}.get(name[0])
-    cell = f"{path}/cells/{rest[0 if kind == 'hash' else -1] if rest else ''}?type={kind}"
+    element = f"{path}/cells/{rest[0 if kind == 'hash' else -1] if rest else ''}?type={kind}"
     number = rest[-1 if kind == "hash" else 0] if rest else ""
     method, url, body = {
         "SET": ("PUT", path + (f"?ttl={rest[-1]}" if "EX" in rest else ""), number),
         "DEL": ("DELETE", path, ""),
-        "SADD": ("PUT", cell, ""),
+        "SADD": ("PUT", element, ""),
         **dict.fromkeys(("INCRBY", "INCRBYFLOAT"), ("POST", path, number)),
-        **dict.fromkeys(("HSET", "ZADD"), ("PUT", cell, number)),
-        **dict.fromkeys(("HINCRBY", "ZINCRBY"), ("POST", cell, number)),
-        **dict.fromkeys(("HDEL", "SREM", "ZREM"), ("DELETE", cell, "")),
+        **dict.fromkeys(("HSET", "ZADD"), ("PUT", element, number)),
+        **dict.fromkeys(("HINCRBY", "ZINCRBY"), ("POST", element, number)),
+        **dict.fromkeys(("HDEL", "SREM", "ZREM"), ("DELETE", element, "")),
     }[name]
     async with client.request(method, url, data=body.encode()) as response:
         assert response.status in (200, 204, 400, 409)

@@ -12,11 +12,11 @@ LARGE = 2**60
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 @pytest.mark.parametrize(("add", "cell", "read"), [("INCRBY", "b:k", "GET"), ("HINCRBY", "b:k f", "HGET")])
-def test_integers_stay_exact_after_fractions(conflicts: str, add: str, cell: str, read: str) -> None:
+def test_integers_stay_exact_after_fractions(conflicts: str, add: str, element: str, read: str) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
-    cluster.call(cluster.first, f"{add}FLOAT {cell} 0.5; {add}FLOAT {cell} 0.5; {add} {cell} {LARGE}")
-    assert cluster.call(cluster.first, f"{add} {cell} 1") == LARGE + 2
-    assert cluster.call(cluster.second, f"{read} {cell}") == b"%d" % (LARGE + 2)
+    cluster.call(cluster.first, f"{add}FLOAT {element} 0.5; {add}FLOAT {element} 0.5; {add} {element} {LARGE}")
+    assert cluster.call(cluster.first, f"{add} {element} 1") == LARGE + 2
+    assert cluster.call(cluster.second, f"{read} {element}") == b"%d" % (LARGE + 2)
 
 
 def test_an_integer_that_a_partial_sum_cannot_hold_is_refused() -> None:

@@ -15,7 +15,7 @@ from quorate.base.errors import CallerError
 from quorate.client.wire.collection_commands import MapCommands
 from quorate.data.typed_values import MEDIA_TYPES, siblings_of, typed_put
 from quorate.dynamo.quorum.requests import Collection, GetResult, PutRequest
-from quorate.dynamo.versions.record_types import Cell, Context
+from quorate.dynamo.versions.record_types import Context, Element
 from quorate.node.crdt.changes import ASSIGN, CLEAR, Change
 from quorate.node.crdt.elements import EXPIRY, HASH, HYPERLOGLOG, SET, SORTED_SET, assigned_again, score_of
 from quorate.node.crdt.hyperloglog import REGISTERS, registers_of
@@ -26,8 +26,8 @@ VALUES = {HASH: st.binary(), SET: st.none(), SORTED_SET: st.floats(allow_nan=Fal
 
 
 def result_of(kind: bytes, found: dict[bytes, Any]) -> GetResult:
-    cells = [Cell(kind + name, ACTOR, 7, 5 << 16, value) for name, value in sorted(found.items())]
-    return GetResult(Context({ACTOR: 7}), [], Collection(tuple(cells), 0, 5 << 16))
+    elements = [Element(kind + name, ACTOR, 7, 5 << 16, value) for name, value in sorted(found.items())]
+    return GetResult(Context({ACTOR: 7}), [], Collection(tuple(elements), 0, 5 << 16))
 
 
 def put_of(media_type: str, value: bytes, ttl_ms: int = -1) -> PutRequest:
@@ -43,7 +43,7 @@ def test_what_was_read_can_be_written(kind: bytes, data: st.DataObject) -> None:
     clear, *changes = put_of(sibling.content_type, sibling.value).changes
     assert clear.action == CLEAR
     assert result.collection is not None
-    expected = [Change(ASSIGN, name, value) for name, value in assigned_again(result.collection.cells)]
+    expected = [Change(ASSIGN, name, value) for name, value in assigned_again(result.collection.elements)]
     assert sorted(changes, key=lambda change: change.name) == expected
 
 

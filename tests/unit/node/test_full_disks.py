@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.unit.filling_cluster import fill_disks
+from tests.unit.bootstrap_cluster import fill_disks
 from tests.unit.membership_cluster import JOIN, joining
 from tests.unit.small_cluster import SmallCluster
 
@@ -24,11 +24,11 @@ def test_a_new_node_relieves_members_whose_disks_are_full() -> None:
 
 def test_a_full_fallback_hands_over_its_hints() -> None:
     cluster = SmallCluster(4)
-    homes, fallbacks = cluster.preference_list(b"k")
-    cluster.kill(homes[2])
-    cluster.put(homes[0], b"k", b"v")
-    assert cluster.hints() == {fallbacks[0]: {homes[2]: 1}}
+    write_replicas, fallbacks = cluster.preference_list(b"k")
+    cluster.kill(write_replicas[2])
+    cluster.put(write_replicas[0], b"k", b"v")
+    assert cluster.hints() == {fallbacks[0]: {write_replicas[2]: 1}}
     fill_disks(cluster, fallbacks[0])
-    cluster.come_back(homes[2])
+    cluster.come_back(write_replicas[2])
     cluster.world.run(60_000)
     assert cluster.hints() == {}

@@ -13,7 +13,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Read, ReadReply, Write
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, decode_record
-from quorate.node.store import Admin, KeysPage, KeysRequest, LifetimeRequest
+from quorate.node.store import Admin, ExpiryRequest, KeysPage, KeysRequest
 from quorate.server.process import NodeProcess
 from tests.planted_bugs import caught
 from tests.unit.collecting import lose_hints
@@ -238,8 +238,8 @@ def test_the_operation_id_of_another_write_is_refused(node: int, other: dict[str
 def test_a_retried_write_is_known_after_its_lifetime_was_changed_and_a_retried_delete_too() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v", operation=7)
-    request = LifetimeRequest(b"b", b"k", cluster.ports[1].wall_ms() + 3_600_000)
-    cluster.call(lambda reply: cluster.nodes[1].change_lifetime(request, reply))
+    request = ExpiryRequest(b"b", b"k", cluster.ports[1].wall_ms() + 3_600_000)
+    cluster.call(lambda reply: cluster.nodes[1].change_expiry(request, reply))
     assert isinstance(cluster.put(1, b"k", b"v", operation=7), PutResult)
     for _ in range(2):
         assert isinstance(cluster.put(1, b"k", delete=True, operation=8), PutResult)

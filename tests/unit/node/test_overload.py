@@ -52,17 +52,17 @@ def test_the_limit_of_a_slow_node_shrinks_and_grows_back() -> None:
 @pytest.mark.parametrize("reading", [True, False])
 def test_silent_replicas_do_not_shrink_the_limit_of_the_node_that_waits_for_them(reading: bool) -> None:
     cluster = SmallCluster(size=5)
-    homes, _ = cluster.preference_list(b"k")
-    node = cluster.nodes[homes[0]]
+    write_replicas, _ = cluster.preference_list(b"k")
+    node = cluster.nodes[write_replicas[0]]
     node.load.retries.tokens = node.load.hedges.tokens = 0.0
-    cluster.muted = set(homes[1:])
+    cluster.muted = set(write_replicas[1:])
     replies: list[object] = []
     for _ in range(300):
         if reading:
-            cluster.nodes[homes[0]].get(GetRequest(b"b", b"k"), replies.append)
+            cluster.nodes[write_replicas[0]].get(GetRequest(b"b", b"k"), replies.append)
         else:
             request = PutRequest(b"b", b"k", b"v", strict=True)
-            cluster.nodes[homes[0]].put(request, replies.append)
+            cluster.nodes[write_replicas[0]].put(request, replies.append)
         cluster.world.run(1)
     cluster.world.run(2_000)
     assert len(replies) == 300
@@ -72,12 +72,12 @@ def test_silent_replicas_do_not_shrink_the_limit_of_the_node_that_waits_for_them
 
 def test_requests_that_are_answered_and_wait_for_stragglers_are_no_load() -> None:
     cluster = SmallCluster(size=5, options=NodeOptions(in_flight_requests_max=4_000))
-    homes, _ = cluster.preference_list(b"k")
-    node = cluster.nodes[homes[0]]
+    write_replicas, _ = cluster.preference_list(b"k")
+    node = cluster.nodes[write_replicas[0]]
     node.load.concurrency.limit = LIMIT_MIN
-    cluster.muted = {homes[2]}
+    cluster.muted = {write_replicas[2]}
     for index in range(3 * LIMIT_MIN):
-        result = cluster.put(homes[0], b"k", b"%d" % index)
+        result = cluster.put(write_replicas[0], b"k", b"%d" % index)
         assert isinstance(result, PutResult)
     assert node.load.in_flight == 0
     cluster.world.run(2_000)
@@ -87,26 +87,26 @@ def test_requests_that_are_answered_and_wait_for_stragglers_are_no_load() -> Non
 @pytest.mark.extended
 def test_every_way_a_request_ends_is_counted_once() -> None:
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(b"k")
+    write_replicas, fallbacks = cluster.preference_list(b"k")
     for step in range(6):
-        for coordinator in (homes[0], fallbacks[0], fallbacks[1]):
+        for coordinator in (write_replicas[0], fallbacks[0], fallbacks[1]):
             for w in (1, 2, 3):
                 cluster.put(coordinator, b"k", b"v", w=w, timeout_ms=200)
                 cluster.get(coordinator, b"k", r=w)
                 cluster.put(coordinator, b"k", b"v", w=w, strict=True, timeout_ms=200)
         if step == 0:
-            cluster.muted = {homes[1]}
+            cluster.muted = {write_replicas[1]}
         elif step == 1:
-            cluster.muted = {homes[1], homes[2]}
+            cluster.muted = {write_replicas[1], write_replicas[2]}
         elif step == 2:
-            cluster.kill(homes[1])
+            cluster.kill(write_replicas[1])
         elif step == 3:
-            cluster.kill(homes[2])
+            cluster.kill(write_replicas[2])
         elif step == 4:
-            cluster.muted = {homes[0]}
+            cluster.muted = {write_replicas[0]}
     cluster.muted = set()
     cluster.world.run(5_000)
-    for number in (homes[0], *fallbacks):
+    for number in (write_replicas[0], *fallbacks):
         node = cluster.nodes[number]
         assert (node.load.in_flight, node.load.in_flight_bytes, len(node.peers.requests.pending)) == (0, 0, 0), number
-    assert isinstance(cluster.get(homes[0], b"k"), GetResult)
+    assert isinstance(cluster.get(write_replicas[0], b"k"), GetResult)

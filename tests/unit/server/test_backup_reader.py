@@ -89,9 +89,9 @@ def test_logged_pages_are_built(nodes: list[Node]) -> None:
     nodes[0].back_up(IDS[0])
     record = decode_record(cluster.bodies(b"k")[0])
     reader = BackupReader(chosen_backup(nodes[0].folder, None), b"")
-    cells = unpaged(reader._stored_pages.of(key), record).cells
+    elements = unpaged(reader._stored_pages.of(key), record).elements
     reader.close()
-    assert [cell.value for cell in cells[1:]] == [b"logged"] * 40 + [b"v"] * 160
+    assert [element.value for element in elements[1:]] == [b"logged"] * 40 + [b"v"] * 160
 
 
 def flip(table: Path, place: float) -> None:

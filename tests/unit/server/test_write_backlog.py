@@ -49,11 +49,11 @@ def test_writes_are_refused_while_the_disk_is_behind() -> None:
     cluster.put(1, b"k", b"v")
     limit_writes(node, SLOW_DOWN_AT)
     refused = cluster.call(partial(node.put, PutRequest(b"b", b"k", b"refused", timeout_ms=1_000)))
-    assert isinstance(refused, Failure) and refused.kind == "overloaded" and not node.fence.reason
+    assert isinstance(refused, Failure) and refused.kind == "overloaded" and not node.read_only_mode.reason
     limit_writes(node, FENCE_AT)
     before = cluster.bodies(b"other")
     assert isinstance(cluster.put(2, b"other", b"v"), PutResult)
     assert before.count(None) - cluster.bodies(b"other").count(None) == 2, "the third replica has refused it"
     assert cluster.values(1, b"k") == [b"v"]
     limit_writes(node, 0.0)
-    assert isinstance(cluster.put(1, b"k", b"again"), PutResult) and not node.fence.reason
+    assert isinstance(cluster.put(1, b"k", b"again"), PutResult) and not node.read_only_mode.reason

@@ -65,7 +65,7 @@ def _latencies(facts: Facts) -> Iterable[Sample]:
     return [((kind,), histogram) for kind, histogram in found]
 
 
-def _homes(what: str) -> Read:
+def _per_replica(what: str) -> Read:
     return lambda facts: [((home,), kept[what]) for home, kept in facts.report["hints"]["homes"].items()]
 
 
@@ -197,10 +197,11 @@ SERIES: tuple[Series, ...] = (
              "Intents of dead or stalled coordinators that this node has resolved in the background."),
     # Hints
     Series(
-        "quorate_hints", "gauge", "Hints on this node, by the replica that they are for.", _homes("hints"), ("home",),
+        "quorate_hints", "gauge", "Hints on this node, by the replica that they are for.",
+        _per_replica("hints"), ("home",),
         "Not falling although that replica is up: look for refused handoffs in the logs of both.",
     ),
-    Series("quorate_hints_bytes", "gauge", "Size of these hints.", _homes("bytes"), ("home",)),
+    Series("quorate_hints_bytes", "gauge", "Size of these hints.", _per_replica("bytes"), ("home",)),
     Series(
         "quorate_hints_bytes_max", "gauge", "Limit for all hints together.",
         _one(lambda facts: facts.report["hints"]["bytes_max"]), (),

@@ -26,7 +26,7 @@ from quorate.data.fan_out import for_each
 from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.typed_values import is_typed
-from quorate.data.types import cells, expiry, lists
+from quorate.data.types import elements, expiry, lists
 from quorate.data.types.streams import access
 from quorate.data.types.streams import entries as stream_entries
 from quorate.data.types.streams.stored import parse_id
@@ -232,7 +232,7 @@ async def _apply(session: Session, key: Key, edit: _Edit) -> bool:
             ids = [parse_id(_raw(edit.name))]
             await access.update(session, key, lambda stream: stream_entries.delete(stream, ids))
         case RemoveEdit():
-            await cells.remove(session, key, _KINDS[edit.type], [_raw(edit.name)])
+            await elements.remove(session, key, _KINDS[edit.type], [_raw(edit.name)])
         case ExpireEdit():
             await expiry.change(session, key, edit.ttl and session.now_ms() + 1000 * edit.ttl)
         case _:

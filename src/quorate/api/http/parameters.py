@@ -24,15 +24,15 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name, check_key
 from quorate.base.limits import (
     BUCKET_NAME_BYTES_MAX,
-    CELL_NAME_BYTES_MAX,
     CONTEXT_TOKEN_BYTES_MAX,
+    ELEMENT_NAME_BYTES_MAX,
     KEY_BYTES_MAX,
     LIST_PAGE_KEYS_MAX,
     OPERATION_ID_BYTES_MAX,
     REPLICAS_MAX,
     REQUEST_TIMEOUT_MAX_MS,
 )
-from quorate.data.keys import check_cell_name
+from quorate.data.keys import check_element_name
 from quorate.dynamo.quorum.requests import AGE_MAX_MS
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.context import decode_context
@@ -105,12 +105,12 @@ def _key(key: bytes) -> bytes:
     return key
 
 
-def _cell(name: bytes) -> bytes:
-    check_cell_name(len(name))
+def _element(name: bytes) -> bytes:
+    check_element_name(len(name))
     return name
 
 
-def _cell_type(text: bytes) -> str:
+def _element_type(text: bytes) -> str:
     if text not in (b"hash", b"set", b"sorted-set"):
         raise CallerError(f"type must be hash, set or sorted-set; got '{_shown(text)}'")
     return text.decode()
@@ -169,18 +169,18 @@ KEY = Parameter(
     f"A key: any bytes, up to {KEY_BYTES_MAX}, percent-encoded; a slash in it is written %2F.",
     {"type": "string", "maxLength": KEY_BYTES_MAX}, _key, "alice",
 )  # fmt: skip
-CELL = Parameter(
+ELEMENT = Parameter(
     "cell", "path",
-    f"A hash's field, or a member of a set or sorted set: any bytes, up to {CELL_NAME_BYTES_MAX}, percent-encoded.",
-    {"type": "string", "maxLength": CELL_NAME_BYTES_MAX}, _cell, "milk",
+    f"A hash's field, or a member of a set or sorted set: any bytes, up to {ELEMENT_NAME_BYTES_MAX}, percent-encoded.",
+    {"type": "string", "maxLength": ELEMENT_NAME_BYTES_MAX}, _element, "milk",
 )  # fmt: skip
-CELL_TYPE = Parameter(
+ELEMENT_TYPE = Parameter(
     "type", "query", "The type of the value that the cell is part of; `hash` by default.",
-    {"type": "string", "enum": ["hash", "set", "sorted-set"]}, _cell_type,
+    {"type": "string", "enum": ["hash", "set", "sorted-set"]}, _element_type,
 )  # fmt: skip
 EXPECTED_TYPE = Parameter(
     "type", "query", "The type of the value that the cell is part of. A value of another type is refused.",
-    CELL_TYPE.schema, _cell_type,
+    ELEMENT_TYPE.schema, _element_type,
 )  # fmt: skip
 NODE = Parameter(
     "node", "path", "The name of a node.", {"type": "string", "minLength": 1, "maxLength": 64}, _node, "n2",

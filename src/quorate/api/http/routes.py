@@ -9,9 +9,9 @@ from __future__ import annotations
 from quorate.api.http import (
     activity,
     buckets,
-    cells,
     cluster,
     dashboard,
+    elements,
     entries,
     feeds,
     health,
@@ -104,7 +104,7 @@ _PARTIAL = (
 )
 _WRITE = (_DONE, _UNMET, _TOO_LARGE, _ENCODED, _UNAVAILABLE, _UNKNOWN)
 _KEY_PATH = "/v1/buckets/{bucket}/keys/{key}"
-_CELL_PATH = f"{_KEY_PATH}/cells/{{cell}}"
+_ELEMENT_PATH = f"{_KEY_PATH}/cells/{{cell}}"
 _CONDITIONS = (p.IF_MATCH, p.IF_ABSENT_ONLY, p.IF_UNMODIFIED_SINCE)
 _RETRIES = (p.OPERATION, p.RETRY_AGE)
 _WRITE_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT, p.RETURN, p.CONTEXT, *_RETRIES, *_CONDITIONS)
@@ -126,34 +126,36 @@ VALUES = (
     ),
 )  # fmt: skip
 
-_CELL = Answer(200, "The cell's value.", media=("*/*",))
+_ELEMENT = Answer(200, "The cell's value.", media=("*/*",))
 _SUM = Answer(200, "The sum.", media=("text/plain",))
 _CHANGED = (_TOO_LARGE, _ENCODED, _WRONG_TYPE, _UNAVAILABLE, _UNKNOWN)
 _CHANGE_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT)
 
-CELLS = (
+ELEMENTS = (
     Route(
-        "GET", _CELL_PATH, "getCell", "A field of a hash, or a member of a set or sorted set.", cells.get_cell,
-        (_CELL, Answer(304, "The cell exists, and If-None-Match is `*`."), _problem(404, "There is no such cell."),
+        "GET", _ELEMENT_PATH, "getCell", "A field of a hash, or a member of a set or sorted set.", elements.get_cell,
+        (_ELEMENT, Answer(304, "The cell exists, and If-None-Match is `*`."), _problem(404, "There is no such cell."),
          _problem(412, "If-Match has a tag, and a cell has none."), _WRONG_TYPE, _UNAVAILABLE, _UNKNOWN),
-        (p.BUCKET, p.KEY, p.CELL, p.EXPECTED_TYPE, p.R, p.TIMEOUT_MS, *p.READ_CONDITIONS[:2]), group="values",
+        (p.BUCKET, p.KEY, p.ELEMENT, p.EXPECTED_TYPE, p.R, p.TIMEOUT_MS, *p.READ_CONDITIONS[:2]), group="values",
     ),
     Route(
-        "PUT", _CELL_PATH, "putCell", "Set a field or score, or add a member.", cells.put_cell,
-        (Answer(204, "Done."), *_CHANGED), (p.BUCKET, p.KEY, p.CELL, p.CELL_TYPE, p.TTL_OF_ALL, *_CHANGE_OPTIONS),
+        "PUT", _ELEMENT_PATH, "putCell", "Set a field or score, or add a member.", elements.put_cell,
+        (Answer(204, "Done."), *_CHANGED), (p.BUCKET, p.KEY, p.ELEMENT, p.ELEMENT_TYPE, p.TTL_OF_ALL, *_CHANGE_OPTIONS),
         Body("The field's value, or the score. A set's member has none."), "values",
     ),
     Route(
-        "DELETE", _CELL_PATH, "deleteCell", "Remove a field or member.", cells.delete_cell,
-        (Answer(204, "Done."), *_CHANGED), (p.BUCKET, p.KEY, p.CELL, p.CELL_TYPE, *_CHANGE_OPTIONS), group="values",
+        "DELETE", _ELEMENT_PATH, "deleteCell", "Remove a field or member.", elements.delete_cell,
+        (Answer(204, "Done."), *_CHANGED), (p.BUCKET, p.KEY, p.ELEMENT, p.ELEMENT_TYPE, *_CHANGE_OPTIONS),
+        group="values",
     ),
     Route(
-        "POST", _CELL_PATH, "addToCell", "Add to the number in a field, or to a score.", cells.add_to_cell,
-        (_SUM, *_CHANGED), (p.BUCKET, p.KEY, p.CELL, p.CELL_TYPE, p.TTL_OF_ALL, *_CHANGE_OPTIONS), Body("A number."),
+        "POST", _ELEMENT_PATH, "addToCell", "Add to the number in a field, or to a score.", elements.add_to_cell,
+        (_SUM, *_CHANGED), (p.BUCKET, p.KEY, p.ELEMENT, p.ELEMENT_TYPE, p.TTL_OF_ALL, *_CHANGE_OPTIONS),
+        Body("A number."),
         "values",
     ),
     Route(
-        "POST", _KEY_PATH, "addToValue", "Add to the number that a key holds.", cells.add_to_value,
+        "POST", _KEY_PATH, "addToValue", "Add to the number that a key holds.", elements.add_to_value,
         (_SUM, *_CHANGED), (p.BUCKET, p.KEY, p.TTL_OF_ALL, *_CHANGE_OPTIONS), Body("A number."), "values",
     ),
 )  # fmt: skip
@@ -350,7 +352,7 @@ OPENAPI = (
 
 ROUTES: tuple[Route, ...] = (
     *VALUES,
-    *CELLS,
+    *ELEMENTS,
     *TRANSACTIONS,
     *BUCKETS,
     *INDEXES,

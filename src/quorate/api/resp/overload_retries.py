@@ -19,7 +19,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import PIPELINE_PATIENCE_MS
 from quorate.dynamo.quorum.requests import GetRequest, PutRequest
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.store import LifetimeRequest, Store
+from quorate.node.store import ExpiryRequest, Store
 from quorate.node.transactions.protocol import Transactions
 
 if TYPE_CHECKING:
@@ -61,10 +61,10 @@ class RetryingStore:
             reply = self._retrying(self._store.put, request, reply)
         self._store.put(request, reply)
 
-    def change_lifetime(self, request: LifetimeRequest, reply: Callable[[Any], None]) -> None:
+    def change_expiry(self, request: ExpiryRequest, reply: Callable[[Any], None]) -> None:
         if self._connection.pipelined:
-            reply = self._retrying(self._store.change_lifetime, request, reply)
-        self._store.change_lifetime(request, reply)
+            reply = self._retrying(self._store.change_expiry, request, reply)
+        self._store.change_expiry(request, reply)
 
     def _retrying(self, ask: Ask, request: Any, reply: Callable[[Any], None]) -> Callable[[Any], None]:
         return reply if request.timeout_ms else _Retry(self._connection, ask, request, reply).on_result

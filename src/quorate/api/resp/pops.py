@@ -232,11 +232,11 @@ async def taking(call: Call, keys: Sequence[Key], take: Callable[[Call], Operati
     return result
 
 
-async def from_first(call: Call, keys: Sequence[Key], kind: bytes, last: bool, count: int) -> queues.Elements | None:
+async def from_first(call: Call, keys: Sequence[Key], kind: bytes, last: bool, count: int) -> queues.Popped | None:
     """Pop from the first of these keys that has elements."""
     will_undo = can_put_back(call, keys)
 
-    async def take(inside: Call) -> queues.Elements | None:
+    async def take(inside: Call) -> queues.Popped | None:
         for at, key in enumerate(keys):
             if at:
                 await inside.pause()  # There may be many keys, and the store may answer each immediately.

@@ -19,7 +19,7 @@ from quorate.cli.common.confirmation import yes_option
 from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Link
-from quorate.cli.data.bucket_generations import delete_command, prune_command, rollback_command
+from quorate.cli.data.bucket_epochs import delete_command, prune_command, rollback_command
 from quorate.cli.data.bucket_load import load_command
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.descriptions import plan_text, quorum_text

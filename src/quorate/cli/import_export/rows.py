@@ -27,13 +27,13 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_key
-from quorate.base.limits import CELLS_BYTES_MAX, RECORD_BYTES_MAX, VALUE_BYTES_MAX_DEFAULT
+from quorate.base.limits import ELEMENTS_BYTES_MAX, RECORD_BYTES_MAX, VALUE_BYTES_MAX_DEFAULT
 from quorate.cli.import_export.csv_header import HEAD_BYTES_MAX, Layout, find_header
 from quorate.cli.import_export.export_format import JSON_TYPE, Value, read_line, refuse_newer_export, shows_lifetimes
 
 ROW_BYTES_MAX = 2 * VALUE_BYTES_MAX_DEFAULT
 """Of one row in a file of another program. Memory is never taken for more."""
-EXPORT_ROW_BYTES_MAX = 7 * max(RECORD_BYTES_MAX, 5 * CELLS_BYTES_MAX)
+EXPORT_ROW_BYTES_MAX = 7 * max(RECORD_BYTES_MAX, 5 * ELEMENTS_BYTES_MAX)
 """A part of a collection can have four of the largest members, and JSON writes a control character in six bytes."""
 EXCERPT_CHARACTERS = 200
 BYTE_ORDER_MARK = b"\xef\xbb\xbf"

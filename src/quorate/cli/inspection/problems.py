@@ -33,7 +33,7 @@ def problems_of(document: Document) -> list[str]:
         if report.get("partial_transactions") and report["partial_transactions"] not in others:
             others.append(report["partial_transactions"])
         if report.get("partitions_being_filled"):
-            others.append(_filling_text(name, report))
+            others.append(_bootstrap_text(name, report))
         if report.get("ring_version", newest) < newest:
             others.append(f"{name} uses ring version {report['ring_version']}; the newest is {newest}")
         if apart := _not_connected(name, reports):
@@ -95,7 +95,7 @@ def _awaited(document: Document) -> list[str]:
     return lines
 
 
-def _filling_text(name: str, report: Document) -> str:
+def _bootstrap_text(name: str, report: Document) -> str:
     """How far a node is whose copies are not whole, and which nodes it waits for."""
     text = f"{name} is being filled from the other replicas: {report['partitions_being_filled']} partitions left"
     awaited = report.get("filling_waits_for")

@@ -73,20 +73,20 @@ class PlanProgress:
             name = member["name"]
             self._wanted[name] = max(self._wanted.get(name, 0), member.get("partitions") or 0)
         wanted = sum(self._wanted.values())
-        filling = [member for member in members if member.get("filled") is False]
-        left = sum(member.get("partitions_left") or 0 for member in filling)
+        bootstrap = [member for member in members if member.get("filled") is False]
+        left = sum(member.get("partitions_left") or 0 for member in bootstrap)
         if self._first is None:
             self._first = (now_s, left)
         fraction = max(0.0, (wanted - left) / wanted) if wanted else 1.0
         if left == 0:
             return fraction, _stage_and_wait(document)
-        names = ", ".join(member["name"] for member in filling if member.get("partitions_left"))
-        rate = rate_text(sum(member.get("bytes_per_s") or 0 for member in filling))
-        return fraction, f"{names}: {left} partitions left, {rate}, {self._time_left(filling, left, now_s)}"
+        names = ", ".join(member["name"] for member in bootstrap if member.get("partitions_left"))
+        rate = rate_text(sum(member.get("bytes_per_s") or 0 for member in bootstrap))
+        return fraction, f"{names}: {left} partitions left, {rate}, {self._time_left(bootstrap, left, now_s)}"
 
-    def _time_left(self, filling: list[dict[str, Any]], left: int, now_s: float) -> str:
+    def _time_left(self, bootstrap: list[dict[str, Any]], left: int, now_s: float) -> str:
         """Members are filled side by side, so the slowest one counts."""
-        told = [member.get("seconds_left") for member in filling]
+        told = [member.get("seconds_left") for member in bootstrap]
         known = [seconds for seconds in told if seconds is not None]
         if len(known) < len(told):
             assert self._first is not None, "there is a first document"

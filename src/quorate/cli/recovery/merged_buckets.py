@@ -28,7 +28,7 @@ class LeftOut:
     """`state` is a node's reply to `KV.RESTORE BEGIN`. `resumes`: the merge continues an interrupted restore."""
 
     def __init__(self, backed_up: ClusterMetadata, state: dict[str, Any], resumes: bool) -> None:
-        self._table = backed_up.bucket_generations
+        self._table = backed_up.bucket_epochs
         self._read_only = set(state.get("read_only", ()))
         compares = state.get("cluster_id") == backed_up.ring.cluster_id and not resumes
         self._live: dict[str, int] = state["live"] if compares else {}
@@ -75,7 +75,7 @@ def check_no_bucket_returns(backup: Backup, state: dict[str, Any], bucket: bytes
     left_out = LeftOut(backed_up, state, resumes=False)
     names = {bucket} if bucket else backup.buckets
     if len(names) >= BUCKETS_LISTED_MAX:  # The backup has more.
-        names = {*names, *backed_up.bucket_generations.buckets, *map(bytes.fromhex, state.get("live", ()))}
+        names = {*names, *backed_up.bucket_epochs.buckets, *map(bytes.fromhex, state.get("live", ()))}
     read_only = state.get("read_only", ())
     if found := [name or b"*" for name in sorted(names) if left_out.is_replaced(name) and name.hex() not in read_only]:
         raise CallerError(

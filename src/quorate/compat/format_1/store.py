@@ -174,7 +174,7 @@ class _Data:
         partition, bucket, _ = split_storage_key(key)
         n = self._metadata.buckets.properties(bucket).n
         batch = [removal]
-        for replica in self._placements.of(partition, scheme_of(n, n)).homes:
+        for replica in self._placements.of(partition, scheme_of(n, n)).write_replicas:
             if replica == self._number:
                 merged = _merged(body, self._record_at(key))
                 batch.append((Space.DATA, key, pack(digest_of(key, merged), 0, merged)))

@@ -1,6 +1,6 @@
 """Creates, finds, changes and deletes tables.
 
-Requests for items use a cached description. It is valid for `DESCRIPTION_LEASE_MS`, and for one bucket generation.
+Requests for items use a cached description. It is valid for `DESCRIPTION_LEASE_MS`, and for one bucket epoch.
 Deleting a table ends the generation, and no node caches that a table is absent. A majority has the ring with a table's
 bucket before the table exists, and a node asks a majority before it reports that there is no such bucket. So creating
 and deleting hold at every node when they return.
@@ -75,18 +75,18 @@ class Catalog:
         It is in the past if the table was deleted, or if this node knows of another stream.
         """
         lease = self._leases.get(table.name)
-        if lease is None or lease.generation != self.node.bucket_generation(table.bucket):
+        if lease is None or lease.generation != self.node.bucket_epoch(table.bucket):
             return -inf
         is_same = lease.table is table or (lease.table.id == table.id and lease.table.stream == table.stream)
         return lease.read_ms + limits.SETTLING_MS if is_same else -inf
 
     def _holds(self, session: Session, lease: _Lease) -> bool:
         is_recent = session.database.clock.monotonic_ms() - lease.read_ms < limits.DESCRIPTION_LEASE_MS
-        return is_recent and lease.generation == self.node.bucket_generation(lease.table.bucket)
+        return is_recent and lease.generation == self.node.bucket_epoch(lease.table.bucket)
 
     async def find(self, session: Session, name: str) -> Table | None:
         """The current description."""
-        read_ms, generation = session.database.clock.monotonic_ms(), self.node.bucket_generation(bucket_of(name))
+        read_ms, generation = session.database.clock.monotonic_ms(), self.node.bucket_epoch(bucket_of(name))
         table = await self.read(session, bucket_of(name))
         if table is None or len(self._leases) > _LEASES_MAX:
             self._leases.pop(name if table is None else next(iter(self._leases)), None)
@@ -200,7 +200,7 @@ class Catalog:
         """Delete all keys of a bucket whose table is marked as `deleting`. The bucket keeps its settings."""
         for _ in range(_BUCKET_ATTEMPTS):
             # The generation is read first, so a table that is created after the description was read stays.
-            delete = partial(self.node.delete_buckets, [bucket], if_live=self.node.bucket_generation(bucket))
+            delete = partial(self.node.delete_buckets, [bucket], if_live=self.node.bucket_epoch(bucket))
             table = await self.read(session, bucket)
             if table is None or not table.deleting:
                 return

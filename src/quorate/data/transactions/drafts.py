@@ -13,17 +13,17 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
-from quorate.base.limits import CELLS_MAX, CHANGES_MAX, CHANGES_PER_TURN_MAX, COLLECTION_READ_BYTES_MAX
+from quorate.base.limits import CHANGES_MAX, CHANGES_PER_TURN_MAX, COLLECTION_READ_BYTES_MAX, ELEMENTS_MAX
 from quorate.base.steps import Divided
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET, expiry_after, string_put
-from quorate.data.transactions.cell_list import CellList
+from quorate.data.transactions.element_list import ElementList
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
-from quorate.dynamo.versions.record import Cell, Cells, Record
+from quorate.dynamo.versions.record import Element, Elements, Record
 from quorate.node.crdt.changes import ADOPT, ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
 from quorate.node.crdt.elements import COUNTER, EXPIRY, assigned_again
 from quorate.node.expiry.key_epochs import lives
-from quorate.node.pages.layout import CELL_BYTES, size_of
+from quorate.node.pages.layout import ELEMENT_BYTES, size_of
 from quorate.node.pages.members import TOO_MUCH, Members, PagedMembers
 from quorate.node.pages.page_set import PageSet
 from quorate.node.store import got
@@ -41,16 +41,17 @@ class Draft(msgspec.Struct, frozen=True):
     """Nothing is left of what was read: neither the value nor its lifetime."""
     changes: list[Change] | None = None
     changed: int = 0
-    """The first `changed` of the `changes` were made to cells since then. Later drafts share the list, and append."""
+    """The first `changed` of the `changes` were made to elements since then. Later drafts share the list, and
+    append."""
     expiry_ms: int = BUCKET
     """The expiry that a command has set."""
-    cell_list: CellList | None = None
-    """If it is set, it has the cells, and `record` is only an excerpt."""
+    element_list: ElementList | None = None
+    """If it is set, it has the elements, and `record` is only an excerpt."""
     edits: int = 0
-    """Of the `cell_list`, up to this draft."""
+    """Of the `element_list`, up to this draft."""
 
     def whole(self) -> Record | None:
-        return self.record if self.cell_list is None or self.record is None else self.cell_list.whole(self.record)
+        return self.record if self.element_list is None or self.record is None else self.element_list.whole(self.record)
 
 
 def recorded(draft: Draft, request: PutRequest, record: Record | None, now_ms: int) -> Draft:
@@ -106,22 +107,22 @@ def put_of(
 
 
 def _assignments(members: Members) -> Divided[list[Change]]:
-    if len(members) > CELLS_MAX:
-        raise CallerError(f"a transaction changes at most {CELLS_MAX} members of one collection")
+    if len(members) > ELEMENTS_MAX:
+        raise CallerError(f"a transaction changes at most {ELEMENTS_MAX} members of one collection")
     assigned: list[Change] = []
     step, size_bytes = min(_READ_PER_STEP, members.chunk_members()), 0
     for begin in range(0, len(members), step):
         if begin:
             yield
-        cells = members.slice(begin, begin + step)
-        size_bytes = _with_size(size_bytes, cells)
-        assigned += [Change(ASSIGN, name, value) for name, value in assigned_again(cells)]
+        elements = members.slice(begin, begin + step)
+        size_bytes = _with_size(size_bytes, elements)
+        assigned += [Change(ASSIGN, name, value) for name, value in assigned_again(elements)]
     return assigned
 
 
-def _with_size(size_bytes: int, cells: Iterable[Cell]) -> int:
-    size_bytes += size_of(cells)
-    if size_bytes > COLLECTION_READ_BYTES_MAX + CELL_BYTES * CELLS_MAX:
+def _with_size(size_bytes: int, elements: Iterable[Element]) -> int:
+    size_bytes += size_of(elements)
+    if size_bytes > COLLECTION_READ_BYTES_MAX + ELEMENT_BYTES * ELEMENTS_MAX:
         raise CallerError(TOO_MUCH)
     return size_bytes
 
@@ -129,7 +130,7 @@ def _with_size(size_bytes: int, cells: Iterable[Cell]) -> int:
 def _members(found: GetResult, pages: Callable[[], PageSet]) -> Members:
     if found.collection is None:
         return Members()
-    return PagedMembers(pages(), found.collection) if found.collection.is_paged else Members(found.collection.cells)
+    return PagedMembers(pages(), found.collection) if found.collection.is_paged else Members(found.collection.elements)
 
 
 def _are_plain(changes: list[Change]) -> Divided[bool]:
@@ -138,7 +139,7 @@ def _are_plain(changes: list[Change]) -> Divided[bool]:
     for begin in range(0, len(changes), _READ_PER_STEP):
         part = changes[begin : begin + _READ_PER_STEP]
         names.update([change.name for change in part if change.action in (ASSIGN, REMOVE) and not change.conditions])
-        if not len(names) == begin + len(part) <= CELLS_MAX:
+        if not len(names) == begin + len(part) <= ELEMENTS_MAX:
             return False
         yield
     return True
@@ -172,16 +173,16 @@ def _edits(changes: list[Change], before: Members, after: Members) -> Divided[li
         part = ordered[begin : begin + CHANGES_PER_TURN_MAX]
         written = after.all_named(part)
         if len(ordered) > len(part):  # A single part is bounded by its reader.
-            size_bytes = _with_size(size_bytes, [cell for cells in written for cell in cells])
+            size_bytes = _with_size(size_bytes, [element for elements in written for element in elements])
         any_exists = any_exists or any(written) or any(before.all_named(part))
-        edits += [_cell_change(cells, name) for name, cells in zip(part, written, strict=True)]
+        edits += [_element_change(elements, name) for name, elements in zip(part, written, strict=True)]
     if names and not any_exists:
         # All that was added is gone again. It is still a write, for the bucket's ttl and for WATCH.
         return [Change(ASSIGN, *next(assigned_again(after.slice(0, 1))))]
     return edits
 
 
-def _cell_change(found: Cells, name: bytes) -> Change:
+def _element_change(found: Elements, name: bytes) -> Change:
     return Change(ASSIGN, *next(assigned_again(found))) if found else Change(REMOVE, name)
 
 

@@ -19,32 +19,32 @@ from quorate.base.limits import CHANGES_PER_TURN_MAX, PAGE_FANOUT
 from quorate.base.steps import Divided, finished
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
-from quorate.data.transactions.cell_list import CELLS_MIN, CellList, edited_names, fits_unpaged
 from quorate.data.transactions.drafts import Draft, put_of, recorded
+from quorate.data.transactions.element_list import ELEMENTS_MIN, ElementList, edited_names, fits_unpaged
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.dotted_version_vectors import context_of
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
-from quorate.dynamo.versions.record import Actor, Cell, Context, Record
+from quorate.dynamo.versions.record import Actor, Context, Element, Record
 from quorate.dynamo.versions.write_rules import Rules
 from quorate.node.consensus.register_values import RegisterValue
 from quorate.node.crdt.changes import ASSIGN, IF_UNCHANGED, Change, adopts, is_long
-from quorate.node.crdt.elements import EXPIRY, value_cells
+from quorate.node.crdt.elements import EXPIRY, value_elements
 from quorate.node.expiry.key_epochs import lives
-from quorate.node.pages.incremental_write import Rehearsal
+from quorate.node.pages.incremental_write import IncrementalWrite
 from quorate.node.pages.layout import is_paged, joined, roots_of
 from quorate.node.pages.long_edits import built_in_steps
 from quorate.node.pages.long_writes import rehearsing
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
 from quorate.node.store import (
+    ExpiryRequest,
+    ExpiryResult,
     HistoryBounds,
     KeysPage,
     KeysRequest,
     KeyStore,
-    LifetimeRequest,
-    LifetimeResult,
     record_of,
 )
 from quorate.node.transactions.protocol import Transactions
@@ -95,8 +95,8 @@ class _Savepoint:
             del self._effects[self._effects_before :]
             self._drafts.update(self._before)
             for draft in self._before.values():
-                if draft.cell_list is not None:
-                    draft.cell_list.rewind(draft.edits)
+                if draft.element_list is not None:
+                    draft.element_list.rewind(draft.edits)
 
 
 class Workspace:
@@ -111,7 +111,7 @@ class Workspace:
         number: int,
         fetched: Fetched | None = None,
     ) -> None:
-        """`number` differs for each workspace: caches must not confuse the cells that two of them have written."""
+        """`number` differs for each workspace: caches must not confuse the elements that two of them have written."""
         self.reads = reads
         self.watched: Iterable[Key] = ()
         self.missing_keys: dict[Key, None] = {}
@@ -176,18 +176,18 @@ class Workspace:
         """Of all keys that the outcome depends on: those that were used, and those in `watched`."""
         return {key: self.reads[key].context for key in [*self._drafts, *self.watched]}
 
-    def edited_cells(self, key: Key) -> Sequence[Cell]:
-        """The cells of a large collection that is being edited, else none. Not a copy: the next put changes them."""
+    def edited_elements(self, key: Key) -> Sequence[Element]:
+        """The elements of a large collection that is being edited, else none. Not a copy: the next put changes them."""
         draft = self._drafts.get(key)
-        return () if draft is None or draft.cell_list is None else draft.cell_list.cells
+        return () if draft is None or draft.element_list is None else draft.element_list.elements
 
     def preparing(self, request: PutRequest) -> Iterator[object]:
         """The steps that keep the next put short, which must be `request`."""
         key = (request.bucket, request.key)
         draft = self._drafts.get(key)
-        if draft is not None and draft.cell_list is not None and len(draft.cell_list.cells) > PAGE_FANOUT**2:
+        if draft is not None and draft.element_list is not None and len(draft.element_list.elements) > PAGE_FANOUT**2:
             names = edited_names(request)
-            if names and (is_long(request.changes) or not draft.cell_list.can_edit(request, names)):
+            if names and (is_long(request.changes) or not draft.element_list.can_edit(request, names)):
                 yield from self._paging(key, draft)
         if is_long(request.changes):
             yield from self._rehearsing(request)
@@ -195,10 +195,10 @@ class Workspace:
     def _paging(self, key: Key, draft: Draft) -> Divided[None]:
         record = draft.whole()
         if record is not None:
-            values = value_cells(record.cells)
+            values = value_elements(record.elements)
             top = yield from built_in_steps(self.pages(*key), values, PAGE_FANOUT)
-            paged = Record(record.clock, record.siblings, joined(record.cells[: -len(values)], [top]))
-            self._drafts[key] = replace(draft, record=paged, cell_list=None, edits=0)
+            paged = Record(record.clock, record.siblings, joined(record.elements[: -len(values)], [top]))
+            self._drafts[key] = replace(draft, record=paged, element_list=None, edits=0)
 
     def _rehearsing(self, request: PutRequest) -> Iterator[object]:
         """The steps that work out a long write, which must be the next put (`node.pages.long_writes`)."""
@@ -207,7 +207,7 @@ class Workspace:
             return
         record, pages = self._drafts[key].whole(), self.pages(*key)
         rules = Rules(1000 * self.bucket_properties(request.bucket).ttl, linear=True)
-        rehearsal = Rehearsal(record, request.changes, (*self._next_event(record), self._now_ms), rules.linear)
+        rehearsal = IncrementalWrite(record, request.changes, (*self._next_event(record), self._now_ms), rules.linear)
         with suppress(StorageError):  # The put meets the same error, and reports it.
             yield from rehearsing(pages, record, rehearsal, rules, PAGE_FANOUT)
             pages.rehearsal = rehearsal
@@ -249,17 +249,17 @@ class Workspace:
     def put(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None:
         reply(self.apply(request))
 
-    def change_lifetime(self, request: LifetimeRequest, reply: Callable[[LifetimeResult | Failure], None]) -> None:
+    def change_expiry(self, request: ExpiryRequest, reply: Callable[[ExpiryResult | Failure], None]) -> None:
         found = self.apply(GetRequest(request.bucket, request.key))
         if isinstance(found, Failure):
             reply(found)
         elif request.strings_only and found.collection is not None:
-            reply(LifetimeResult([], found.collection))
+            reply(ExpiryResult([], found.collection))
         else:
             change = Change(ASSIGN, EXPIRY, request.expiry_ms, request.conditions)
             result = self.apply(PutRequest(request.bucket, request.key, changes=(change,)))
             reply(
-                result if isinstance(result, Failure) else LifetimeResult(found.siblings, found.collection, result.done)
+                result if isinstance(result, Failure) else ExpiryResult(found.siblings, found.collection, result.done)
             )
 
     def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None:
@@ -270,7 +270,7 @@ class Workspace:
         if name not in self._pages:
             pages = self._pages[name] = shared[name] = shared.get(name) or self._store.pages(bucket, key)
             collection = self.reads[name].collection
-            pages.roots, pages.made = [] if collection is None else roots_of(collection.cells), {}
+            pages.roots, pages.made = [] if collection is None else roots_of(collection.elements), {}
         return self._pages[name]
 
     def fetch_pages(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
@@ -325,38 +325,38 @@ class Workspace:
 
     def _get(self, draft: Draft, request: GetRequest) -> Any:
         found = self._value_of(request, draft.record).apply(request)
-        if draft.cell_list is not None and isinstance(found, GetResult) and found.collection is not None:
-            return replace(found, collection=replace(found.collection, cells=draft.cell_list.as_tuple()))
+        if draft.element_list is not None and isinstance(found, GetResult) and found.collection is not None:
+            return replace(found, collection=replace(found.collection, elements=draft.element_list.as_tuple()))
         return found
 
     def _put(self, before: Draft, request: PutRequest) -> Any:
-        key, names, record, cells = (
+        key, names, record, elements = (
             (request.bucket, request.key),
             None if self._is_rehearsed(request) else edited_names(request),
             before.record,
-            before.cell_list,
+            before.element_list,
         )
-        if names is not None and record is not None and cells is None and len(record.cells) >= CELLS_MIN:
-            cells = None if is_paged(record) else CellList(record)
-        if names is not None and record is not None and cells is not None and cells.can_edit(request, names):
-            record = cells.excerpt(record, names)
+        if names is not None and record is not None and elements is None and len(record.elements) >= ELEMENTS_MIN:
+            elements = None if is_paged(record) else ElementList(record)
+        if names is not None and record is not None and elements is not None and elements.can_edit(request, names):
+            record = elements.excerpt(record, names)
         else:
-            record, cells = before.whole(), None
-        value = self._value_of(request, record, may_page=cells is None and bool(request.changes))
+            record, elements = before.whole(), None
+        value = self._value_of(request, record, may_page=elements is None and bool(request.changes))
         result = value.apply(request)
         value.pages.rehearsal = None
         if value.dot is None:
-            if cells is not None and before.cell_list is None:  # The same value, so the list is not made again.
-                self._drafts[key] = replace(before, record=record, cell_list=cells, edits=0)
+            if elements is not None and before.element_list is None:  # The same value, so the list is not made again.
+                self._drafts[key] = replace(before, record=record, element_list=elements, edits=0)
             return result
         for savepoint in self._savepoints:
             savepoint.setdefault(key, before)
         if request.value:
             self.string_bytes += len(request.value) - self._string_sizes.get(key, 0)
             self._string_sizes[key] = len(request.value)
-        if cells is not None and names is not None and value.record is not None:
-            cells.take_edits(value.record, names)
-        draft = replace(before, cell_list=cells, edits=0 if cells is None else cells.edits)
+        if elements is not None and names is not None and value.record is not None:
+            elements.take_edits(value.record, names)
+        draft = replace(before, element_list=elements, edits=0 if elements is None else elements.edits)
         self._drafts[key] = recorded(draft, request, value.record, self._now_ms)
         if len(value.pages.made) > self._made_max:
             self._forget_replaced_pages(key)
@@ -366,7 +366,7 @@ class Workspace:
         """Each write makes a few pages, and a script may write very often."""
         drafts = [held[key] for held in (self._drafts, *self._savepoints) if key in held]
         pages = self._pages[key]
-        pages.retain([root for draft in drafts if draft.record is not None for root in roots_of(draft.record.cells)])
+        pages.retain([root for draft in drafts if draft.record is not None for root in roots_of(draft.record.elements)])
         self._made_max = max(self._made_max, 2 * len(pages.made))
 
     def _value_of(
@@ -381,8 +381,8 @@ class Workspace:
         """A copy stays unpaged, which is faster, unless the write is long or may exceed the limits of that form."""
         if is_paged(record):
             return True
-        cells = () if record is None else record.cells
-        return self._is_rehearsed(request) or not fits_unpaged(cells, request.changes)
+        elements = () if record is None else record.elements
+        return self._is_rehearsed(request) or not fits_unpaged(elements, request.changes)
 
     def _is_rehearsed(self, request: PutRequest) -> bool:
         pages = self._pages.get((request.bucket, request.key))

@@ -10,12 +10,12 @@ from quorate.data import paged_reads, slices
 from quorate.data.keys import Key, require_lasting_kind
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically, atomically_if_possible
-from quorate.data.types import cells, in_place
+from quorate.data.types import elements, in_place
 from quorate.dynamo.quorum.requests import GetResult
-from quorate.dynamo.versions.record_types import Cells
+from quorate.dynamo.versions.record_types import Elements
 
 V = TypeVar("V")
-ReadEarlier = Mapping[Key, list[Cells]]
+ReadEarlier = Mapping[Key, list[Elements]]
 """The members of some keys, in parts."""
 NONE_READ: Final[ReadEarlier] = {}
 
@@ -30,7 +30,7 @@ class _Fold(Generic[V]):
     """The result up to the key at `place`."""
 
     def __init__(
-        self, operator: Operator, convert: Callable[[int, Cells], dict[bytes, V]], aggregate: Callable[[V, V], V]
+        self, operator: Operator, convert: Callable[[int, Elements], dict[bytes, V]], aggregate: Callable[[V, V], V]
     ) -> None:
         self._operator = operator
         self._convert = convert
@@ -41,7 +41,7 @@ class _Fold(Generic[V]):
         """Of an intersection: members of all earlier keys that the present key has not shown yet."""
         self.since_pause = 0
 
-    def take(self, part: Cells) -> None:
+    def take(self, part: Elements) -> None:
         """Combine some members of the present key."""
         result, unmatched, aggregate = self.result, self.unmatched, self._aggregate
         new = self._convert(self.place, part)
@@ -62,14 +62,14 @@ async def combined(
     keys: Sequence[Key],
     kinds: bytes,
     operator: Operator,
-    convert: Callable[[int, Cells], dict[bytes, V]],
+    convert: Callable[[int, Elements], dict[bytes, V]],
     aggregate: Callable[[V, V], V],
     earlier: ReadEarlier = NONE_READ,
 ) -> list[tuple[bytes, V]]:
-    """Combine the keys from the first to the last. `convert` gets the place of a key, and some of its cells."""
+    """Combine the keys from the first to the last. `convert` gets the place of a key, and some of its elements."""
     fold = _Fold(operator, convert, aggregate)
     unread = [key for key in keys if key not in earlier]
-    found = dict(zip(unread, await cells.get_all(session, unread, kinds), strict=True))
+    found = dict(zip(unread, await elements.get_all(session, unread, kinds), strict=True))
     for place, key in enumerate(keys):
         if fold.since_pause > slices.ITEMS_PER_TURN:
             await session.pause()
@@ -104,13 +104,13 @@ async def store(
     outside = [key for key in dict.fromkeys(keys) if not session.is_register(key)]
     if not outside or target in outside or target not in keys:
         return await atomically_if_possible(session, [target, *keys], lambda inside: body(inside, NONE_READ))
-    earlier = await _in_parts(session, outside, await cells.get_all(session, outside, kinds))
+    earlier = await _in_parts(session, outside, await elements.get_all(session, outside, kinds))
     registers = [key for key in keys if key not in earlier]
     return await atomically(session, registers, lambda inside: body(inside, earlier))
 
 
 async def _in_parts(session: Session, keys: Sequence[Key], results: Sequence[GetResult]) -> ReadEarlier:
-    parts: dict[Key, list[Cells]] = {key: [] for key in keys}
+    parts: dict[Key, list[Elements]] = {key: [] for key in keys}
     for key, found in zip(keys, results, strict=True):
         await paged_reads.each_part(session, paged_reads.members_in(session, key, found), parts[key].append)
     return parts
@@ -131,12 +131,12 @@ class InPlace(Generic[V]):
         """The combination of all keys but the target."""
         raise NotImplementedError
 
-    async def of_all(self, earlier: ReadEarlier) -> list[cells.Member]:
+    async def of_all(self, earlier: ReadEarlier) -> list[elements.Member]:
         """The result of the command."""
         raise NotImplementedError
 
-    def merge(self, edit: in_place.Edit, member: bytes, own: Cells, value: V) -> None:
-        """Change a member of the result that has this `value` in the other keys, and these cells in the target."""
+    def merge(self, edit: in_place.Edit, member: bytes, own: Elements, value: V) -> None:
+        """Change a member of the result that has this `value` in the other keys, and these elements in the target."""
         raise NotImplementedError
 
     def keep(self, edit: in_place.Edit, member: bytes) -> None:
@@ -149,7 +149,7 @@ class InPlace(Generic[V]):
         items = await self.of_others(Operator.UNION if operator is Operator.DIFFERENCE else operator)
         await slices.converted(self.session, items, others.update)
 
-        def stays(own: Cells) -> bool:
+        def stays(own: Elements) -> bool:
             member = own[0].name[1:]
             if member not in others:
                 if operator is Operator.UNION:
@@ -168,7 +168,7 @@ class InPlace(Generic[V]):
         await _drain(self.session, others, add)
         return edit
 
-    async def result(self, found: GetResult) -> list[cells.Member]:
+    async def result(self, found: GetResult) -> list[elements.Member]:
         return await self.of_all(await _in_parts(self.session, [self.target], [found]))
 
 
@@ -185,8 +185,8 @@ async def of_names(
 ) -> list[bytes]:
     """As `combined`, without values."""
 
-    def names_in(_: int, part: Cells) -> dict[bytes, None]:
-        return {cell.name[1:]: None for cell in part}
+    def names_in(_: int, part: Elements) -> dict[bytes, None]:
+        return {element.name[1:]: None for element in part}
 
     items = await combined(session, keys, kinds, operator, names_in, lambda one, _: one, earlier)
     return await slices.mapped(session, items, lambda part: [name for name, _ in part])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
-from quorate.data.types import cells
+from quorate.data.types import elements
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import COUNTER
@@ -13,7 +13,7 @@ from quorate.node.crdt.elements import COUNTER
 
 async def add(session: Session, key: Key, amount: float, expiry_ms: int = BUCKET) -> int | bytes:
     """Returns the sum: an integer if `amount` is one, otherwise decimal text."""
-    total = await cells.add(session, key, COUNTER, amount, expiry_ms=expiry_ms)
+    total = await elements.add(session, key, COUNTER, amount, expiry_ms=expiry_ms)
     assert isinstance(total, (int, bytes))
     return total
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.lifetimes import NEVER, TTL_MS_MAX
 from quorate.data.session import Failed, Session
-from quorate.data.types import cells, generic, strings
+from quorate.data.types import elements, generic, strings
 from quorate.node.crdt.changes import ALWAYS
-from quorate.node.store import LifetimeRequest
+from quorate.node.store import ExpiryRequest
 
 
 async def get(session: Session, key: Key) -> int | None:
@@ -40,7 +40,7 @@ async def persist(session: Session, key: Key) -> bool:
 
 async def change(session: Session, key: Key, expiry_ms: int, conditions: int = ALWAYS) -> bool:
     """Returns whether a lifetime was set or removed."""
-    result = await session.change_lifetime(LifetimeRequest(*key, expiry_ms, conditions=conditions))
+    result = await session.change_expiry(ExpiryRequest(*key, expiry_ms, conditions=conditions))
     before = [sibling.expiry_ms for sibling in result.siblings]
     if result.collection is not None:
         before.append(result.collection.expiry_ms)
@@ -49,8 +49,8 @@ async def change(session: Session, key: Key, expiry_ms: int, conditions: int = A
 
 async def get_and_change(session: Session, key: Key, expiry_ms: int) -> bytes | None:
     """Change the lifetime of a string, and return its value."""
-    result = await session.change_lifetime(LifetimeRequest(*key, expiry_ms, strings_only=True))
+    result = await session.change_expiry(ExpiryRequest(*key, expiry_ms, strings_only=True))
     if result.collection is not None:
-        raise Failed(cells.WRONG_TYPE)
+        raise Failed(elements.WRONG_TYPE)
     sibling = strings.latest(session.store, result.siblings)
     return None if sibling is None else sibling.value

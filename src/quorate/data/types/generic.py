@@ -28,7 +28,7 @@ async def type_of(session: Session, key: Key) -> str:
     """The name that Redis's TYPE uses."""
     found = await session.get(key)
     if found.collection is not None:
-        return TYPE_NAMES[found.collection.cells[0].name[:1]]
+        return TYPE_NAMES[found.collection.elements[0].name[:1]]
     return "string" if found.siblings else "none"
 
 
@@ -107,7 +107,7 @@ async def _before_write(session: Session, target: Key) -> GetResult:
 
 def _require_type(session: Session, found: GetResult, target: Key) -> None:
     """Raise `CallerError` if the target's bucket cannot hold the collection that was `found`."""
-    kind = b"" if found.collection is None else found.collection.cells[0].name[:1]
+    kind = b"" if found.collection is None else found.collection.elements[0].name[:1]
     if kind == LIST:
         lists.require_order(session, [target])
     elif kind == STREAM:
@@ -173,7 +173,7 @@ async def _rename(session: Session, source: Key, target: Key, overwrite: bool, c
         if done and session.workspace:
             await session.put(PutRequest(*source, changes=DELETE))
         elif done:
-            await moves.remove_large(session, source, found, partial(copied.cells, builder), copied.step())
+            await moves.remove_large(session, source, found, partial(copied.elements, builder), copied.step())
         return done
     found = await paged_reads.as_one_value(session, source, found)
     first, *others = _each_sibling(session, found, target)
@@ -220,7 +220,7 @@ def _copied(session: Session, source: Key, found: GetResult, target: Key, seen: 
         string = strings.latest(session.store, found.siblings)
         assert string is not None, "the source exists"
         return string_put(target, string.value, string.content_type, expiry_ms, session.now_ms(), seen)
-    changes = [Change(ASSIGN, name, value) for name, value in assigned_again(found.collection.cells)]
+    changes = [Change(ASSIGN, name, value) for name, value in assigned_again(found.collection.elements)]
     if seen is None:
         changes.insert(0, Change(CLEAR, changes[0].name))
     if expiry_ms != BUCKET:

@@ -5,56 +5,56 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import cast
 
-from quorate.base.limits import CELL_NAME_BYTES_MAX, CELLS_BYTES_MAX
+from quorate.base.limits import ELEMENT_NAME_BYTES_MAX, ELEMENTS_BYTES_MAX
 from quorate.data import slices
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
-from quorate.data.types import cells
+from quorate.data.types import elements
 from quorate.dynamo.quorum.requests import PutRequest
-from quorate.dynamo.versions.record_types import Cells
+from quorate.dynamo.versions.record_types import Elements
 from quorate.node.crdt.changes import ADDED, ASSIGN, IF_ABSENT, Change
 from quorate.node.crdt.elements import HASH, value_of, values
 
 
 async def get(session: Session, key: Key, fields: Sequence[bytes]) -> list[bytes | None]:
-    named = await cells.named(session, key, HASH, fields)
+    named = await elements.named(session, key, HASH, fields)
     return await slices.mapped(session, named, _values)
 
 
-def _values(fields: list[Cells]) -> list[bytes | None]:
+def _values(fields: list[Elements]) -> list[bytes | None]:
     return [cast(bytes, value_of(field)) if field else None for field in fields]
 
 
 async def items(session: Session, key: Key) -> list[tuple[bytes, bytes]]:
     """All fields and their values, ordered by field."""
-    return cast("list[tuple[bytes, bytes]]", await cells.read(session, key, HASH, values))
+    return cast("list[tuple[bytes, bytes]]", await elements.read(session, key, HASH, values))
 
 
 async def assign(session: Session, key: Key, fields: Iterable[tuple[bytes, bytes]]) -> int:
     """Returns how many fields are new."""
-    return (await cells.assign(session, key, HASH, fields)).count(ADDED)
+    return (await elements.assign(session, key, HASH, fields)).count(ADDED)
 
 
 def assignment(key: Key, field: bytes, value: bytes) -> PutRequest | None:
     """The request that `assign` sends for one field, for callers without a session. None: it is too large."""
     name = HASH + field
-    if len(field) > CELL_NAME_BYTES_MAX or len(name) + len(value) > CELLS_BYTES_MAX:
+    if len(field) > ELEMENT_NAME_BYTES_MAX or len(name) + len(value) > ELEMENTS_BYTES_MAX:
         return None
     return PutRequest(*key, changes=(Change(ASSIGN, name, value),))
 
 
 async def assign_if_absent(session: Session, key: Key, field: bytes, value: bytes) -> bool:
     require_no_conflicts(session.store, [key])
-    return ADDED in await cells.assign(session, key, HASH, [(field, value)], IF_ABSENT)
+    return ADDED in await elements.assign(session, key, HASH, [(field, value)], IF_ABSENT)
 
 
 async def remove(session: Session, key: Key, fields: Iterable[bytes]) -> int:
-    return await cells.remove(session, key, HASH, fields)
+    return await elements.remove(session, key, HASH, fields)
 
 
 async def add(session: Session, key: Key, field: bytes, amount: float, expiry_ms: int = BUCKET) -> int | bytes:
     """Add to the number in a field. Returns the sum, as `counters.add` does."""
-    total = await cells.add(session, key, HASH + field, amount, expiry_ms=expiry_ms)
+    total = await elements.add(session, key, HASH + field, amount, expiry_ms=expiry_ms)
     assert isinstance(total, int | bytes)
     return total

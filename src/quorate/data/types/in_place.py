@@ -25,15 +25,15 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Final, Protocol
 
-from quorate.base.limits import CELLS_BYTES_MAX, CELLS_MAX, COLLECTION_READ_BYTES_MAX, ISOLATED_MS_MAX
+from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX, ISOLATED_MS_MAX
 from quorate.data import built_trees, moves, paged_reads
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Failed, Session
 from quorate.data.transactions.attempts import CONTENDED
-from quorate.data.types import cells
+from quorate.data.types import elements
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
-from quorate.dynamo.versions.record_types import Cells, VersionVector
+from quorate.dynamo.versions.record_types import Elements, VersionVector
 from quorate.node.crdt import seen
 from quorate.node.crdt.changes import (
     ASSIGN,
@@ -71,13 +71,13 @@ class Edit:
     def add(self, change: Change) -> None:
         self.takes_turn |= change.action in (REMOVE_SEEN, RESCORE)
         self._size_bytes += len(change.name) + (len(change.value) if isinstance(change.value, bytes) else 0)
-        if len(self.changes) >= CELLS_MAX or self._size_bytes > CELLS_BYTES_MAX:
+        if len(self.changes) >= ELEMENTS_MAX or self._size_bytes > ELEMENTS_BYTES_MAX:
             self.is_possible = False
         if self.is_possible:
             self.changes.append(change)
 
-    async def visit(self, session: Session, key: Key, found: GetResult, stays: Callable[[Cells], bool]) -> None:
-        """Call `stays` with the cells of each member that was `found`, and remove the member if it returns False."""
+    async def visit(self, session: Session, key: Key, found: GetResult, stays: Callable[[Elements], bool]) -> None:
+        """Call `stays` with the elements of each member that was `found`, and remove the member if it returns False."""
         if paged_reads.size_in_pages(found) > COLLECTION_READ_BYTES_MAX:
             self.is_possible = False
             return
@@ -94,7 +94,7 @@ class Edit:
                 if stays(member := tuple(group)):
                     self.size += 1
                 else:
-                    self.add(Change(REMOVE_SEEN, name, seen.of_cells(member)))
+                    self.add(Change(REMOVE_SEEN, name, seen.of_elements(member)))
 
 
 class Source(Protocol):
@@ -104,7 +104,7 @@ class Source(Protocol):
         """None: the command has no such form."""
         ...
 
-    async def result(self, found: GetResult) -> list[cells.Member]: ...
+    async def result(self, found: GetResult) -> list[elements.Member]: ...
 
 
 async def store(session: Session, target: Key, kind: bytes, kinds: bytes, source: Source) -> int:
@@ -117,7 +117,7 @@ async def store(session: Session, target: Key, kind: bytes, kinds: bytes, source
     async def attempt(session: Session) -> int:
         nonlocal last_read
         found = await session.get_before_write(target)
-        cells.check_type(found, kinds)
+        elements.check_type(found, kinds)
         was_refused, last_read = found.context.clock == last_read, found.context.clock
         return await _attempt(session, target, kind, source, found, was_refused)
 
@@ -137,7 +137,7 @@ async def store(session: Session, target: Key, kind: bytes, kinds: bytes, source
 
 async def _attempt(session: Session, key: Key, kind: bytes, source: Source, found: GetResult, was_refused: bool) -> int:
     """`was_refused`: the last attempt had read the same version."""
-    has_kind = found.collection is None or found.collection.cells[0].name[:1] == kind
+    has_kind = found.collection is None or found.collection.elements[0].name[:1] == kind
     edit = await source.edit(found) if has_kind else None
     if edit is not None and edit.is_possible:
         return await _write(session, key, kind, found, edit)
@@ -173,8 +173,8 @@ async def _write(session: Session, key: Key, kind: bytes, found: GetResult, edit
     # Even without changes, the write restarts the bucket's `ttl`. A key that was created since keeps its lifetime.
     if expires or has_own or (found.found and session.store.bucket_properties(key[0]).ttl):
         changes.append(Change(ASSIGN, EXPIRY, BUCKET, IF_KEY_PRESENT))
-    outcomes = await cells.change(session, key, changes)
+    outcomes = await elements.change(session, key, changes)
     if expires and edit.size and outcomes[-1] != CHANGED:  # The key may have expired since the read.
         session.progress = "the result is stored, but its size is not known"
-        return await cells.count(session, key, kind)
+        return await elements.count(session, key, kind)
     return edit.size

@@ -1,7 +1,7 @@
 """Lists, in `conflicts=none` buckets.
 
-An element is a cell whose name is its place: a number that grows towards the end. A push adds one cell, and only an
-insertion moves other elements. Two sides of a partition would use the same places, so other buckets have no lists.
+An element is an element whose name is its place: a number that grows towards the end. A push adds one element, and only
+an insertion moves other elements. Two sides of a partition would use the same places, so other buckets have no lists.
 
 A new list begins at a place that depends on the time. So a queue does not use a place twice, even if it is empty in
 between, and an element that is put back (`restore`) finds its old position.
@@ -16,15 +16,15 @@ from functools import partial
 from typing import Final, TypeVar, cast
 
 from quorate.base.errors import CallerError
-from quorate.base.limits import CELLS_MAX, CHANGES_MAX
+from quorate.base.limits import CHANGES_MAX, ELEMENTS_MAX
 from quorate.data import paged_reads, slices
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.rights import Need, require
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically, read_modify_write
-from quorate.data.types import cells
+from quorate.data.types import elements
 from quorate.dynamo.quorum.requests import PutRequest
-from quorate.dynamo.versions.record import Cell, Cells
+from quorate.dynamo.versions.record import Element, Elements
 from quorate.node.crdt.changes import ASSIGN, REMOVE, Change
 from quorate.node.crdt.elements import LIST, LIST_MIDDLE, values
 from quorate.node.pages.members import Members
@@ -42,14 +42,14 @@ async def length(session: Session, key: Key) -> int:
 
 async def get(session: Session, key: Key, index: int) -> bytes | None:
     found = await _look(session, key, lambda members: _at(members, index))
-    return _element(found[0]) if found else None
+    return _value_of(found[0]) if found else None
 
 
-async def elements(session: Session, key: Key, first: int = 0, last: int = -1) -> list[bytes]:
+async def in_range(session: Session, key: Key, first: int = 0, last: int = -1) -> list[bytes]:
     members, size = await _open(session, key)
 
     def read(begin: int, end: int) -> list[bytes]:
-        return [_element(cell) for cell in members.slice(begin, end)]
+        return [_value_of(element) for element in members.slice(begin, end)]
 
     return await paged_reads.in_parts(
         session, _span(size, first, last), members.chunk_members(), read, lambda part: sum(map(len, part))
@@ -57,17 +57,17 @@ async def elements(session: Session, key: Key, first: int = 0, last: int = -1) -
 
 
 async def positions(
-    session: Session, key: Key, element: bytes, backwards: bool, compared_max: int, found_max: int = 0
+    session: Session, key: Key, value: bytes, backwards: bool, compared_max: int, found_max: int = 0
 ) -> list[int]:
-    """Up to `found_max` indexes of `element` among the first or last `compared_max` elements. 0: no limit."""
-    found = await _search(session, key, element, backwards, found_max, compared_max)
+    """Up to `found_max` indexes of `value` among the first or last `compared_max` elements. 0: no limit."""
+    found = await _search(session, key, value, backwards, found_max, compared_max)
     return await slices.mapped(session, found, lambda part: [index for index, _ in part])
 
 
 async def _search(
-    session: Session, key: Key, element: bytes, backwards: bool, found_max: int, compared_max: int = 0
+    session: Session, key: Key, value: bytes, backwards: bool, found_max: int, compared_max: int = 0
 ) -> list[tuple[int, bytes]]:
-    """As `positions`, with the name of each cell. It reads no further than it must, and lets other requests run."""
+    """As `positions`, with the name of each element. It reads no further than it must, and lets other requests run."""
     members, size = await _open(session, key)
     found: list[tuple[int, bytes]] = []
     done, step, most = 0, _SEARCHED_FIRST, min(size, compared_max or size)
@@ -77,7 +77,7 @@ async def _search(
         step = min(step, members.chunk_members(), most - done)
         begin = size - done - step if backwards else done
         part = await paged_reads.fetching(session.store, partial(members.slice, begin, begin + step))
-        equal = [(index, cell.name) for index, cell in enumerate(part, begin) if cell.value == element]
+        equal = [(index, element.name) for index, element in enumerate(part, begin) if element.value == value]
         found += reversed(equal) if backwards else equal
         done, step = done + step, 2 * step
     del found[found_max or size :]
@@ -92,7 +92,7 @@ async def push(session: Session, key: Key, new: Sequence[bytes], left: bool, onl
         return 0
     step = -1 if left else 1
     end = _place(found[0]) if found else LIST_MIDDLE + step * _PLACES_PER_MS * session.now_ms()
-    changes = (_assigned(end + step * at, element) for at, element in enumerate(new, 1))
+    changes = (_assigned(end + step * at, value) for at, value in enumerate(new, 1))
     await _write(session, key, await slices.collected(session, changes))
     return length + len(new)
 
@@ -102,24 +102,25 @@ async def pop(session: Session, key: Key, count: int, left: bool) -> list[bytes]
     """Remove up to `count` elements at one end. None: there is no list."""
     taken, length = await read_end(session, key, count, left)
     await _write(session, key, _removed(taken))
-    return [_element(cell) for cell in taken] if length else None
+    return [_value_of(element) for element in taken] if length else None
 
 
 @read_modify_write
-async def restore(session: Session, key: Key, name: bytes, element: bytes, left: bool) -> None:
-    """Undo the pop of the cell `name`. If another element has its place by now, it returns to the end that it left."""
+async def restore(session: Session, key: Key, name: bytes, value: bytes, left: bool) -> None:
+    """Undo the pop of the element `name`. If another element has its place by now, it returns to the end that it
+    left."""
     if await _look(session, key, lambda members: members.named(name)):
-        await push(session, key, [element], left)
+        await push(session, key, [value], left)
     else:
-        await _write(session, key, [Change(ASSIGN, name, element)])
+        await _write(session, key, [Change(ASSIGN, name, value)])
 
 
 @read_modify_write
-async def assign(session: Session, key: Key, index: int, element: bytes) -> None:
+async def assign(session: Session, key: Key, index: int, value: bytes) -> None:
     exists, found = await _look(session, key, lambda members: (bool(members), _at(members, index)))
     if not found:
         raise CallerError("index out of range" if exists else "no such key")
-    await _write(session, key, [_assigned(_place(found[0]), element)])
+    await _write(session, key, [_assigned(_place(found[0]), value)])
 
 
 @read_modify_write
@@ -131,57 +132,57 @@ async def trim(session: Session, key: Key, first: int, last: int) -> None:
     if paged_reads.is_cheaper_to_rewrite(size - len(kept), size):
         rest = await paged_reads.if_one_write(session, [kept], members.chunk_members(), members.slice, _size_of)
         if rest is not None:
-            await cells.rewrite(
+            await elements.rewrite(
                 session, key, LIST, await slices.mapped(session, rest, lambda part: values(tuple(part)))
             )
             return
     _check_count(size - len(kept))
-    gone: list[Cell] = []
+    gone: list[Element] = []
     for span in (range(kept.start), range(kept.stop, size)):
-        gone += await _cells_in(session, members, span)
+        gone += await _elements_in(session, members, span)
     await _write(session, key, await slices.mapped(session, gone, _removed))
 
 
 @read_modify_write
-async def remove(session: Session, key: Key, element: bytes, count: int) -> int:
+async def remove(session: Session, key: Key, value: bytes, count: int) -> int:
     """Remove `count` equal elements: from the end if it is negative, and all if it is 0. Returns how many."""
-    found = await _search(session, key, element, count < 0, min(abs(count) or CHANGES_MAX, CHANGES_MAX))
+    found = await _search(session, key, value, count < 0, min(abs(count) or CHANGES_MAX, CHANGES_MAX))
     _check_count(len(found))
     await _write(session, key, [Change(REMOVE, name) for _, name in found])
     return len(found)
 
 
 @read_modify_write
-async def insert(session: Session, key: Key, pivot: bytes, element: bytes, after: bool) -> int:
+async def insert(session: Session, key: Key, pivot: bytes, value: bytes, after: bool) -> int:
     """Returns the new length, 0 if there is no list, or -1 if it lacks the pivot."""
     found = await _search(session, key, pivot, False, 1)
     size = await length(session, key)
     if not found:
         return -1 if size else 0
     at = found[0][0] + after
-    await _write(session, key, await _inserted(session, key, at, element))
+    await _write(session, key, await _inserted(session, key, at, value))
     return size + 1
 
 
-async def _inserted(session: Session, key: Key, at: int, element: bytes) -> list[Change]:
-    """Give `element` the index `at`. The elements on the shorter side move outwards by one place."""
+async def _inserted(session: Session, key: Key, at: int, value: bytes) -> list[Change]:
+    """Give `value` the index `at`. The elements on the shorter side move outwards by one place."""
     members, size = await _open(session, key)
     _check_count(min(at, size - at))
     step, span = (-1, range(at + 1)) if at < size - at else (1, range(at - 1, size))
-    inner, *moved = (await _cells_in(session, members, span))[::step]
+    inner, *moved = (await _elements_in(session, members, span))[::step]
     last = moved[-1] if moved else inner
 
     def changes() -> Iterator[Change]:
-        carried = element
-        for cell in moved:
-            yield Change(ASSIGN, cell.name, carried)
-            carried = _element(cell)
+        carried = value
+        for element in moved:
+            yield Change(ASSIGN, element.name, carried)
+            carried = _value_of(element)
         yield _assigned(_place(last) + step, carried)
 
     return await slices.collected(session, changes())
 
 
-async def _cells_in(session: Session, members: Members, span: range) -> list[Cell]:
+async def _elements_in(session: Session, members: Members, span: range) -> list[Element]:
     return await paged_reads.in_parts(session, span, members.chunk_members(), members.slice, _size_of)
 
 
@@ -192,11 +193,11 @@ async def move(session: Session, source: Key, target: Key, from_left: bool, to_l
         found, _ = await read_end(session, source, 1, from_left)
         if not found:
             return None
-        cell = found[0]
+        element = found[0]
         # Push first: a list that is rotated must not be empty in between, or it would lose its lifetime.
-        await push(session, target, [_element(cell)], to_left)
-        await _write(session, source, _removed([cell]))
-        return _element(cell)
+        await push(session, target, [_value_of(element)], to_left)
+        await _write(session, source, _removed([element]))
+        return _value_of(element)
 
     require_order(session, [source, target])
     return await atomically(session, [source, target], push_and_remove)
@@ -208,29 +209,29 @@ def require_order(session: Session, keys: Sequence[Key]) -> None:
 
 async def _look(session: Session, key: Key, reader: Callable[[Members], T]) -> T:
     require_order(session, [key])
-    return await cells.look(session, key, LIST, reader)
+    return await elements.look(session, key, LIST, reader)
 
 
 async def _open(session: Session, key: Key) -> tuple[Members, int]:
-    """As `cells.members_of`, with the length."""
+    """As `elements.members_of`, with the length."""
     require_order(session, [key])
-    members = await cells.members_of(session, key, LIST)
+    members = await elements.members_of(session, key, LIST)
     return members, await paged_reads.fetching(session.store, partial(len, members))
 
 
-async def read_end(session: Session, key: Key, count: int, left: bool) -> tuple[Sequence[Cell], int]:
+async def read_end(session: Session, key: Key, count: int, left: bool) -> tuple[Sequence[Element], int]:
     """Up to `count` elements, from one end inwards, and the length. In a transaction, it does not copy the others."""
-    found = () if session.workspace is None else session.workspace.edited_cells(key)
+    found = () if session.workspace is None else session.workspace.edited_elements(key)
     if found and found[0].name[:1] == LIST:
         require(session.account, Need.READ, key[0])
         return found[:count] if left else found[: -count - 1 : -1], len(found)
     if count > slices.ITEMS_PER_TURN:
         members, size = await _open(session, key)
         _check_count(min(count, size))
-        taken = await _cells_in(session, members, range(size)[:count] if left else range(size)[-count:])
+        taken = await _elements_in(session, members, range(size)[:count] if left else range(size)[-count:])
         return taken if left else taken[::-1], size
 
-    def reader(members: Members) -> tuple[Cells, int]:
+    def reader(members: Members) -> tuple[Elements, int]:
         size = len(members)
         return members.slice(0, count) if left else members.slice(max(0, size - count), size)[::-1], size
 
@@ -238,15 +239,15 @@ async def read_end(session: Session, key: Key, count: int, left: bool) -> tuple[
 
 
 def _check_count(count: int) -> None:
-    if count > CELLS_MAX:
-        raise CallerError(f"one command changes at most {CELLS_MAX} elements, and this one would change more")
+    if count > ELEMENTS_MAX:
+        raise CallerError(f"one command changes at most {ELEMENTS_MAX} elements, and this one would change more")
 
 
-def _size_of(found: Sequence[Cell]) -> int:
-    return sum([len(cell.name) + len(_element(cell)) for cell in found])
+def _size_of(found: Sequence[Element]) -> int:
+    return sum([len(element.name) + len(_value_of(element)) for element in found])
 
 
-def _at(members: Members, index: int) -> Cells:
+def _at(members: Members, index: int) -> Elements:
     place = index + len(members) if index < 0 else index
     return members.slice(place, place + 1) if place >= 0 else ()
 
@@ -261,17 +262,17 @@ def _span(size: int, first: int, last: int) -> range:
     return range(begin, max(begin, min(size, (last + size if last < 0 else last) + 1)))
 
 
-def _place(cell: Cell) -> int:
-    return int.from_bytes(cell.name[1:], "big")
+def _place(element: Element) -> int:
+    return int.from_bytes(element.name[1:], "big")
 
 
-def _element(cell: Cell) -> bytes:
-    return cast(bytes, cell.value)
+def _value_of(element: Element) -> bytes:
+    return cast(bytes, element.value)
 
 
-def _assigned(place: int, element: bytes) -> Change:
-    return Change(ASSIGN, LIST + place.to_bytes(8, "big"), element)
+def _assigned(place: int, value: bytes) -> Change:
+    return Change(ASSIGN, LIST + place.to_bytes(8, "big"), value)
 
 
-def _removed(found: Sequence[Cell]) -> list[Change]:
-    return [Change(REMOVE, cell.name) for cell in found]
+def _removed(found: Sequence[Element]) -> list[Change]:
+    return [Change(REMOVE, element.name) for element in found]

@@ -12,19 +12,19 @@ from functools import partial
 from typing import Final, TypeVar
 
 from quorate.base.failure import Failure
-from quorate.base.limits import CELLS_MAX
+from quorate.base.limits import ELEMENTS_MAX
 from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically_if_possible
-from quorate.data.types import cells
+from quorate.data.types import elements
 from quorate.node.crdt.changes import REMOVE, Change, Outcome
 from quorate.node.pages.members import Members
 from quorate.node.store import TAKEN_BY_ANOTHER
 
 T = TypeVar("T")
 Choose = Callable[[Members, Set[bytes]], dict[bytes, T]]
-"""Maps the names of the cells to remove to their results, and skips the names in its second argument."""
+"""Maps the names of the elements to remove to their results, and skips the names in its second argument."""
 Rescore = Callable[[T, bytes], T]
 """Gives a result the score that its member had when it was removed. It may have changed since the read."""
 
@@ -45,7 +45,7 @@ async def take(
             return choose(found, taken.get(key, frozenset())) or choose(found, frozenset())
 
         for _ in range(ATTEMPTS_MAX):
-            chosen = await cells.look(session, key, kind, partial(reader, chooser(session)), before_write=True)
+            chosen = await elements.look(session, key, kind, partial(reader, chooser(session)), before_write=True)
             if not chosen:
                 return []
             if removed := await _remove(session, key, list(chosen), taken):
@@ -63,7 +63,7 @@ async def take_many(
     rescore: Rescore[T] | None = None,
 ) -> list[T]:
     """As `take`, while other requests run. `choose` reads up to a number of names, each with its result."""
-    count = min(count, CELLS_MAX)
+    count = min(count, ELEMENTS_MAX)
 
     async def attempts(session: Session) -> list[T]:
         taken = session.database.taken if session.workspace is None else {}
@@ -95,7 +95,7 @@ async def _remove(
     others = taken.get(key, frozenset())
     own = frozenset(names) - others
     taken[key] = others | own
-    outcomes = await session.outcome(cells.change(session, key, [Change(REMOVE, name, ask) for name in names]))
+    outcomes = await session.outcome(elements.change(session, key, [Change(REMOVE, name, ask) for name in names]))
     if left := taken.pop(key, frozenset()) - own:
         taken[key] = left
     if outcomes == TAKEN_BY_ANOTHER and session.connected:

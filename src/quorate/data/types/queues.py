@@ -25,10 +25,10 @@ from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import WatchedKeyChanged, atomically, atomically_if_possible
-from quorate.data.types import cells, expiry, lists, sets, sorted_sets
+from quorate.data.types import elements, expiry, lists, sets, sorted_sets
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import Cell, Cells, Context
+from quorate.dynamo.versions.record_types import Context, Element, Elements
 from quorate.node.crdt.changes import ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.node.crdt.elements import EXPIRY, LIST, SET, SORTED_SET, score_of, value_of
 
@@ -36,7 +36,7 @@ _RETRY_MS: Final = 200
 _RESTORED_PER_TURN: Final = 32
 
 
-class Elements(NamedTuple):
+class Popped(NamedTuple):
     """What a pop has taken from one end of a queue."""
 
     key: Key
@@ -46,13 +46,13 @@ class Elements(NamedTuple):
     """The key's own."""
     values: Sequence[bytes] = ()
     """Of a list, from the end inwards, or of a set."""
-    places: Sequence[Cell] = ()
-    """The cells of a list."""
+    places: Sequence[Element] = ()
+    """The elements of a list."""
     entries: Sequence[tuple[float, bytes]] = ()
     """The scores and members of a sorted set, from the end inwards."""
     time: int = 0
     """The HLC time of the set or sorted set that the pop has read."""
-    bucket_generation: int | None = None
+    bucket_epoch: int | None = None
     """If the bucket is deleted or replaced, they go with it. None: they return anyway."""
 
     async def put_back(self, session: Session) -> Failure | None:
@@ -65,9 +65,9 @@ class Elements(NamedTuple):
         if 0 < self.expiry_ms <= session.now_ms():
             return
         found = await _look(session, key)
-        if self.bucket_generation not in (None, session.store.transactions().bucket_generation(key[0])):
+        if self.bucket_epoch not in (None, session.store.transactions().bucket_epoch(key[0])):
             return
-        cells.check_type(found, self.kind)
+        elements.check_type(found, self.kind)
         expiry_ms = BUCKET if found.found else self.expiry_ms
         if self.kind != LIST:
             await self._add(session, found, expiry_ms)
@@ -99,24 +99,24 @@ class Elements(NamedTuple):
     async def _not_added_again(self, session: Session) -> list[tuple[float, bytes]]:
         """A node that may not store the key cannot apply `IF_ABSENT`. A stale read still shows the popped members."""
 
-        def keep(part: list[tuple[tuple[float, bytes], Cells]]) -> list[tuple[float, bytes]]:
+        def keep(part: list[tuple[tuple[float, bytes], Elements]]) -> list[tuple[float, bytes]]:
             return [
                 entry
                 for entry, found in part
-                if all(cell.time <= self.time for cell in found) or value_of(found) == entry[0]
+                if all(element.time <= self.time for element in found) or value_of(found) == entry[0]
             ]
 
-        members = await cells.named(session, self.key, SORTED_SET, [member for _, member in self.entries])
+        members = await elements.named(session, self.key, SORTED_SET, [member for _, member in self.entries])
         return await slices.mapped(session, list(zip(self.entries, members, strict=True)), keep)
 
 
 class Moved(NamedTuple):
     """An element that has moved between two lists."""
 
-    taken: Elements
+    taken: Popped
     target: Key
     place: bytes
-    """The name of its cell in the target."""
+    """The name of its element in the target."""
 
     @property
     def value(self) -> bytes:
@@ -128,22 +128,22 @@ class Moved(NamedTuple):
 
     async def _move_back(self, session: Session) -> None:
         if await _has(session, self.target, self.place, self.value):
-            await cells.change(session, self.target, [Change(REMOVE, self.place)])
+            await elements.change(session, self.target, [Change(REMOVE, self.place)])
             await self.taken.restore(session)
 
 
 async def holds(session: Session, key: Key, kind: bytes) -> bool:
     """True if the key holds a collection of this kind. A client that waits for one ignores other types."""
     collection = (await _look(session, key)).collection
-    return collection is not None and collection.cells[0].name[:1] == kind
+    return collection is not None and collection.elements[0].name[:1] == kind
 
 
 async def take(
     session: Session, key: Key, kind: bytes, last: bool, count: int, will_undo: bool = True
-) -> Elements | None:
+) -> Popped | None:
     """Remove up to `count` elements. None: there are none. Without `will_undo`, a list's lifetime is not read."""
 
-    async def body(inside: Session) -> Elements | None:
+    async def body(inside: Session) -> Popped | None:
         if kind == SET:
             members = await sets.pop(inside, key, count)
             return _of_members(inside, key, kind, last)._replace(values=members) if members else None
@@ -153,15 +153,11 @@ async def take(
         expiry_ms = (await _look(inside, key)).own_expiry_ms if will_undo else -1
         found = await _end(inside, key, count, last)
         if found:
-            await cells.change(inside, key, [Change(REMOVE, cell.name) for cell in found])
+            await elements.change(inside, key, [Change(REMOVE, element.name) for element in found])
         return _of_list(key, last, found, expiry_ms) if found else None
 
     taken = await atomically_if_possible(session, [key], body)
-    return (
-        None
-        if taken is None
-        else taken._replace(bucket_generation=session.store.transactions().bucket_generation(key[0]))
-    )
+    return None if taken is None else taken._replace(bucket_epoch=session.store.transactions().bucket_epoch(key[0]))
 
 
 async def move(session: Session, source: Key, target: Key, from_last: bool, to_last: bool) -> Moved | None:
@@ -174,15 +170,15 @@ async def move(session: Session, source: Key, target: Key, from_last: bool, to_l
     return Moved(taken, target, (await _end(session, target, 1, to_last))[0].name)
 
 
-def _of_members(session: Session, key: Key, kind: bytes, last: bool) -> Elements:
+def _of_members(session: Session, key: Key, kind: bytes, last: bool) -> Popped:
     """What the pop knew of the key when it chose its members."""
     found = session.read_before_write
     assert found is not None
-    return Elements(key, kind, last, found.own_expiry_ms, time=found.context.time)
+    return Popped(key, kind, last, found.own_expiry_ms, time=found.context.time)
 
 
-def _of_list(key: Key, last: bool, found: Sequence[Cell], expiry_ms: int) -> Elements:
-    return Elements(key, LIST, last, expiry_ms, [cast(bytes, cell.value) for cell in found], found)
+def _of_list(key: Key, last: bool, found: Sequence[Element], expiry_ms: int) -> Popped:
+    return Popped(key, LIST, last, expiry_ms, [cast(bytes, element.value) for element in found], found)
 
 
 async def _look(session: Session, key: Key) -> GetResult:
@@ -190,13 +186,15 @@ async def _look(session: Session, key: Key) -> GetResult:
     return await session.get(key)
 
 
-async def _end(session: Session, key: Key, count: int, last: bool) -> Sequence[Cell]:
-    """Up to `count` cells of a list, from one end inwards."""
+async def _end(session: Session, key: Key, count: int, last: bool) -> Sequence[Element]:
+    """Up to `count` elements of a list, from one end inwards."""
     return (await lists.read_end(session, key, count, not last))[0]
 
 
 async def _has(session: Session, key: Key, place: bytes, value: bytes) -> bool:
-    return any(cell.value == value for cell in await cells.look(session, key, LIST, lambda found: found.named(place)))
+    return any(
+        element.value == value for element in await elements.look(session, key, LIST, lambda found: found.named(place))
+    )
 
 
 async def persistently(session: Session, keys: list[Key], undo: Callable[[Session], Operation[None]]) -> Failure | None:

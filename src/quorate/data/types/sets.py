@@ -6,40 +6,40 @@ from collections.abc import Iterable, Sequence, Set
 
 from quorate.base.limits import CHANGES_PER_TURN_MAX
 from quorate.data import moves, slices
-from quorate.data.keys import Key, check_cell_name
+from quorate.data.keys import Key, check_element_name
 from quorate.data.session import Session
-from quorate.data.types import algebra, cells, in_place, pops
-from quorate.dynamo.versions.record_types import Cells, CellValue
+from quorate.data.types import algebra, elements, in_place, pops
+from quorate.dynamo.versions.record_types import Elements, ElementValue
 from quorate.node.crdt.changes import ADDED, ASSIGN, Change
 from quorate.node.crdt.elements import SET, values
 from quorate.node.pages.members import Members
 
 
 async def members(session: Session, key: Key) -> list[bytes]:
-    return await cells.read(session, key, SET, lambda part: [member for member, _ in values(part)])
+    return await elements.read(session, key, SET, lambda part: [member for member, _ in values(part)])
 
 
 async def add(session: Session, key: Key, members: Iterable[bytes]) -> int:
     """Returns how many members are new."""
-    return (await cells.assign(session, key, SET, [(member, None) for member in members])).count(ADDED)
+    return (await elements.assign(session, key, SET, [(member, None) for member in members])).count(ADDED)
 
 
 async def remove(session: Session, key: Key, members: Iterable[bytes]) -> int:
-    return await cells.remove(session, key, SET, members)
+    return await elements.remove(session, key, SET, members)
 
 
 async def pop(session: Session, key: Key, count: int) -> list[bytes]:
     """Remove up to `count` random members."""
 
     async def choose_many(session: Session, most: int) -> list[tuple[bytes, bytes]]:
-        found = await cells.random_members(session, key, SET, most, before_write=True)
+        found = await elements.random_members(session, key, SET, most, before_write=True)
         return await slices.mapped(session, found, lambda part: [(SET + member, member) for member, _ in part])
 
     if count > CHANGES_PER_TURN_MAX:
         return await pops.take_many(session, key, count, choose_many)
 
     def chooser(session: Session) -> pops.Choose[bytes]:
-        sample = cells.sampler(session)
+        sample = elements.sampler(session)
 
         def choose(found: Members, taken: Set[bytes]) -> dict[bytes, bytes]:
             names = [member[0].name for member in sample(found, count + len(taken))]
@@ -52,18 +52,18 @@ async def pop(session: Session, key: Key, count: int) -> list[bytes]:
 
 async def move(session: Session, source: Key, target: Key, member: bytes) -> bool:
     """Returns whether the source had the member."""
-    check_cell_name(len(member))
+    check_element_name(len(member))
     return await moves.run(session, source, target, lambda inside: _move(inside, source, target, member))
 
 
 async def _move(session: Session, source: Key, target: Key, member: bytes) -> bool:
     """Adds the member to the target first, so it is never in neither set."""
-    exists, found = await cells.look(session, source, SET, lambda one: (bool(one), one.named(SET + member)), True)
+    exists, found = await elements.look(session, source, SET, lambda one: (bool(one), one.named(SET + member)), True)
     if not exists:
         return False
     present = bool(found)
     if not present or source == target:
-        cells.check_type(await session.get_before_write(target), SET)  # A target of another type is still an error.
+        elements.check_type(await session.get_before_write(target), SET)  # A target of another type is still an error.
         return present
     moves.begin(session, source, target)
     await add(session, target, [member])
@@ -85,25 +85,25 @@ async def store_combined(session: Session, target: Key, keys: Sequence[Key], ope
         return await in_place.store(session, target, SET, SET, _InPlace(session, target, keys, operator))
 
     async def store(session: Session, earlier: algebra.ReadEarlier) -> int:
-        return await cells.replace(session, target, SET, await _combined(session, keys, operator, earlier))
+        return await elements.replace(session, target, SET, await _combined(session, keys, operator, earlier))
 
     return await algebra.store(session, target, keys, SET, store)
 
 
 async def _combined(
     session: Session, keys: Sequence[Key], operator: algebra.Operator, earlier: algebra.ReadEarlier
-) -> list[cells.Member]:
+) -> list[elements.Member]:
     names = await algebra.of_names(session, keys, SET, operator, earlier)
     return await slices.mapped(session, names, lambda part: [(one, None) for one in part])
 
 
-class _InPlace(algebra.InPlace[CellValue]):
-    async def of_others(self, operator: algebra.Operator) -> list[cells.Member]:
+class _InPlace(algebra.InPlace[ElementValue]):
+    async def of_others(self, operator: algebra.Operator) -> list[elements.Member]:
         return await _combined(self.session, [self.keys[at] for at in self.others], operator, algebra.NONE_READ)
 
-    async def of_all(self, earlier: algebra.ReadEarlier) -> list[cells.Member]:
+    async def of_all(self, earlier: algebra.ReadEarlier) -> list[elements.Member]:
         return await _combined(self.session, self.keys, self.operator, earlier)
 
-    def merge(self, edit: in_place.Edit, member: bytes, own: Cells, value: CellValue) -> None:
+    def merge(self, edit: in_place.Edit, member: bytes, own: Elements, value: ElementValue) -> None:
         if self.operator is algebra.Operator.UNION:  # Even if the target has it: it may expire before the write.
             edit.add(Change(ASSIGN, SET + member))

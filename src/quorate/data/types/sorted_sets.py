@@ -11,15 +11,15 @@ from math import inf, isclose, nextafter
 from typing import Final, NamedTuple, TypeVar, cast
 
 from quorate.base.errors import CallerError
-from quorate.base.limits import CELLS_MAX, CHANGES_MAX, CHANGES_PER_TURN_MAX
+from quorate.base.limits import CHANGES_MAX, CHANGES_PER_TURN_MAX, ELEMENTS_MAX
 from quorate.data import paged_reads, slices
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_if_possible, read_modify_write
-from quorate.data.types import algebra, cells, in_place, pops
+from quorate.data.types import algebra, elements, in_place, pops
 from quorate.dynamo.quorum.requests import GetResult
-from quorate.dynamo.versions.record_types import Cells, CellValue
+from quorate.dynamo.versions.record_types import Elements, ElementValue
 from quorate.node.crdt import rescoring
 from quorate.node.crdt.changes import (
     ADD,
@@ -46,16 +46,16 @@ T = TypeVar("T")
 
 
 async def look(session: Session, key: Key, reader: Callable[[SortedSet], T]) -> T:
-    """As `cells.look`."""
-    return await cells.look(session, key, SORTED_SET, lambda found: reader(_sorted(session, key, found)))
+    """As `elements.look`."""
+    return await elements.look(session, key, SORTED_SET, lambda found: reader(_sorted(session, key, found)))
 
 
 async def scores(session: Session, key: Key, members: Sequence[bytes]) -> list[float | None]:
-    found = await cells.named(session, key, SORTED_SET, members)
+    found = await elements.named(session, key, SORTED_SET, members)
     return await slices.mapped(session, found, _scores)
 
 
-def _scores(members: list[Cells]) -> list[float | None]:
+def _scores(members: list[Elements]) -> list[float | None]:
     return [cast(float, value_of(member)) if member else None for member in members]
 
 
@@ -74,13 +74,13 @@ async def rank(session: Session, key: Key, member: bytes, reverse: bool) -> tupl
 def _sorted(session: Session, key: Key, found: Members) -> SortedSet:
     if isinstance(found, PagedMembers):
         return PagedSortedSet(found)
-    return session.database.sorted_sets.read(b":".join(key), found.cells)
+    return session.database.sorted_sets.read(b":".join(key), found.elements)
 
 
 async def assign(session: Session, key: Key, entries: Iterable[Entry], conditions: int = ALWAYS) -> tuple[int, int]:
     """Returns how many members are new, and how many others have a new score."""
     members = ((member, score_of(score)) for score, member in entries)
-    outcomes = await cells.assign(session, key, SORTED_SET, members, conditions)
+    outcomes = await elements.assign(session, key, SORTED_SET, members, conditions)
     return outcomes.count(ADDED), outcomes.count(CHANGED)
 
 
@@ -88,12 +88,12 @@ async def add(
     session: Session, key: Key, member: bytes, amount: float, conditions: int = ALWAYS, expiry_ms: int = BUCKET
 ) -> float | None:
     """Add to a score. Returns the new score, or None if the conditions are not met."""
-    score = await cells.add(session, key, SORTED_SET + member, score_of(amount), conditions, expiry_ms)
+    score = await elements.add(session, key, SORTED_SET + member, score_of(amount), conditions, expiry_ms)
     return None if score is None else score_in(score)
 
 
 async def remove(session: Session, key: Key, members: Iterable[bytes]) -> int:
-    return await cells.remove(session, key, SORTED_SET, members)
+    return await elements.remove(session, key, SORTED_SET, members)
 
 
 async def pop(session: Session, key: Key, count: int, highest: bool) -> list[Entry]:
@@ -118,7 +118,7 @@ def _with_score(entry: Entry, score: bytes) -> Entry:
     return score_in(score), entry[1]
 
 
-def _members(entries: Iterable[Entry]) -> list[cells.Member]:
+def _members(entries: Iterable[Entry]) -> list[elements.Member]:
     return [(member, score_of(score)) for score, member in entries]
 
 
@@ -175,7 +175,7 @@ Range = ByRank | Between
 
 async def entries_in(session: Session, key: Key, chosen: Range, to_write: bool = False) -> list[Entry]:
     """Other requests run while a long range is read. `to_write`: one write will change all these members."""
-    members = await cells.members_of(session, key, SORTED_SET, before_write=to_write)
+    members = await elements.members_of(session, key, SORTED_SET, before_write=to_write)
     return await _entries_of(session, key, members, chosen, to_write)
 
 
@@ -183,7 +183,7 @@ async def _entries_of(session: Session, key: Key, members: Members, chosen: Rang
     found = _sorted(session, key, members)
     span = await paged_reads.fetching(session.store, lambda: chosen.span(found))
     if to_write and len(span) > CHANGES_MAX:
-        raise CallerError(f"one command changes at most {CELLS_MAX} members; use several smaller ranges")
+        raise CallerError(f"one command changes at most {ELEMENTS_MAX} members; use several smaller ranges")
     entries = await paged_reads.in_parts(session, span, members.chunk_members(), _reader(found, chosen), _size_of)
     if chosen.reverse:
         entries.reverse()
@@ -201,14 +201,14 @@ def _size_of(entries: Sequence[Entry]) -> int:
 @read_modify_write
 async def remove_range(session: Session, key: Key, chosen: Range) -> int:
     if session.workspace is not None:  # Elsewhere, a rewrite would remove what others have added meanwhile.
-        members = await cells.members_of(session, key, SORTED_SET)
+        members = await elements.members_of(session, key, SORTED_SET)
         found = _sorted(session, key, members)
         span, size = await paged_reads.fetching(session.store, lambda: (chosen.span(found), len(found)))
         if paged_reads.is_cheaper_to_rewrite(len(span), size):
             spans, step = [range(span.start), range(span.stop, size)], members.chunk_members()
             rest = await paged_reads.if_one_write(session, spans, step, _reader(found, chosen), _size_of)
             if rest is not None:
-                await cells.rewrite(session, key, SORTED_SET, await slices.mapped(session, rest, _members))
+                await elements.rewrite(session, key, SORTED_SET, await slices.mapped(session, rest, _members))
                 return len(span)
     entries = await entries_in(session, key, chosen, to_write=True)
     if not entries or not session.coordinates_edits(key) or (isinstance(chosen, Between) and chosen.by_name):
@@ -216,7 +216,7 @@ async def remove_range(session: Session, key: Key, chosen: Range) -> int:
     # A member stays if another client has moved it out of the range since the read.
     bounds = b"".join(map(score_of, _scores_within(chosen, entries)))
     changes = (Change(REMOVE, SORTED_SET + member, bounds, IF_SCORE_WITHIN) for _, member in entries)
-    return (await cells.change(session, key, await slices.collected(session, changes))).count(1)
+    return (await elements.change(session, key, await slices.collected(session, changes))).count(1)
 
 
 def _scores_within(chosen: Range, entries: list[Entry]) -> tuple[float, float]:
@@ -228,7 +228,7 @@ def _scores_within(chosen: Range, entries: list[Entry]) -> tuple[float, float]:
 
 
 async def _replace(session: Session, key: Key, entries: list[Entry]) -> int:
-    return await cells.replace(session, key, SORTED_SET, await slices.mapped(session, entries, _members))
+    return await elements.replace(session, key, SORTED_SET, await slices.mapped(session, entries, _members))
 
 
 async def store_range(session: Session, target: Key, source: Key, chosen: Range) -> int:
@@ -250,12 +250,12 @@ class _RangeInPlace(NamedTuple):
     chosen: Range
 
     async def edit(self, found: GetResult) -> in_place.Edit:
-        edit, kept = in_place.Edit(), dict[bytes, CellValue]()
+        edit, kept = in_place.Edit(), dict[bytes, ElementValue]()
         await slices.converted(self.session, await self.result(found), kept.update)
         await edit.visit(self.session, self.key, found, lambda own: own[0].name[1:] in kept)
         return edit
 
-    async def result(self, found: GetResult) -> list[cells.Member]:
+    async def result(self, found: GetResult) -> list[elements.Member]:
         members = paged_reads.members_in(self.session, self.key, found)
         entries = await _entries_of(self.session, self.key, members, self.chosen, to_write=True)
         return await slices.mapped(self.session, entries, _members)
@@ -278,7 +278,7 @@ class Combination(NamedTuple):
 async def combined(session: Session, how: Combination, earlier: algebra.ReadEarlier = algebra.NONE_READ) -> list[Entry]:
     """In no particular order."""
 
-    def weighted(place: int, part: Cells) -> dict[bytes, float]:
+    def weighted(place: int, part: Elements) -> dict[bytes, float]:
         return {member: rescoring.number(how.weights[place] * score) for score, member in SortedSet(part).entries()}
 
     result = await algebra.combined(session, how.keys, COMBINABLE, how.operator, weighted, how.aggregate, earlier)
@@ -310,7 +310,7 @@ class _InPlace(algebra.InPlace[float]):
         entries = await combined(self.session, Combination(keys, weights, operator, self._how.aggregate))
         return await slices.mapped(self.session, entries, lambda part: [(member, score) for score, member in part])
 
-    async def of_all(self, earlier: algebra.ReadEarlier) -> list[cells.Member]:
+    async def of_all(self, earlier: algebra.ReadEarlier) -> list[elements.Member]:
         return await slices.mapped(self.session, await combined(self.session, self._how, earlier), _members)
 
     async def edit(self, found: GetResult) -> in_place.Edit | None:
@@ -320,7 +320,7 @@ class _InPlace(algebra.InPlace[float]):
         if self._weights != [1.0]:
             edit.add(Change(RESCORE, SORTED_SET + member, rescoring.encode(self._weights[0])))
 
-    def merge(self, edit: in_place.Edit, member: bytes, own: Cells, value: float) -> None:
+    def merge(self, edit: in_place.Edit, member: bytes, own: Elements, value: float) -> None:
         conditions = IF_PRESENT if self.operator is algebra.Operator.INTERSECTION else ALWAYS
         name, weight, aggregate = SORTED_SET + member, self._weights[0], self._how.aggregate
         if weight != 1.0 or (aggregate is total and own and not _can_add(own, value)):
@@ -331,8 +331,8 @@ class _InPlace(algebra.InPlace[float]):
             edit.add(Change(ADD, name, score_of(value), conditions))
 
 
-def _can_add(own: Cells, amount: float) -> bool:
+def _can_add(own: Elements, amount: float) -> bool:
     """False if infinities cancel each other, or a much larger partial sum would round the amount away."""
-    assigned = [cell for cell in own if amount_in(cell.value) is None]
+    assigned = [element for element in own if amount_in(element.value) is None]
     base = cast(float, value_of(assigned)) if assigned else 0.0
     return isclose(base + (sum(amounts_in(own)) + amount), cast(float, value_of(own)) + amount, rel_tol=1e-14)

@@ -22,7 +22,7 @@ from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session
 from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically, read_modify_write
-from quorate.data.types import cells
+from quorate.data.types import elements
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.record import Sibling
 from quorate.node.crdt.changes import ALWAYS, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, IF_PRESENT, KEEP, Change, patch
@@ -45,7 +45,7 @@ def latest(store: KeyStore, siblings: list[Sibling]) -> Sibling | None:
 
 def _value(session: Session, found: GetResult) -> bytes | None:
     """Fails if the key has another type."""
-    cells.check_type(found, COUNTER)
+    elements.check_type(found, COUNTER)
     sibling = latest(session.store, found.siblings)
     return None if sibling is None else sibling.value
 

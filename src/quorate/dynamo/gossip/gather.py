@@ -8,7 +8,7 @@ from typing import Any, Final
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.messages import (
-    Contested,
+    Conflict,
     ForwardGet,
     ForwardPut,
     ForwardReply,
@@ -32,7 +32,7 @@ from quorate.dynamo.repair.messages import (
 )
 from quorate.node.buckets.messages import ContactAsk, ContactReply, DroppedAsk, DroppedReply, VacantAsk, VacantReply
 from quorate.node.crdt.messages import ReadAfterPuts
-from quorate.node.expiry.messages import ForwardLifetime
+from quorate.node.expiry.messages import ForwardExpiry
 from quorate.node.indexes.messages import FeedAsk, FeedReply, IndexAsk, IndexProgressAsk, IndexProgressReply, IndexReply
 from quorate.node.leases.messages import ReceiptsAsk, ReceiptsReply, ReceiptsWrite, TakeNotice, TakeNoticeReply
 from quorate.node.listing.messages import Scan, ScanReply
@@ -51,7 +51,7 @@ from quorate.node.reports.messages import (
     StatusReply,
     StatusRequest,
 )
-from quorate.node.retries.messages import EndingsAsk, EndingsReply
+from quorate.node.retries.messages import DeduplicationAsk, DeduplicationReply
 from quorate.node.tombstones.messages import Collect, CollectAsk, CollectReply, HoldsAsk, HoldsReply
 from quorate.node.transactions.messages import (
     SnapshotRead,
@@ -69,14 +69,14 @@ Answers = dict[int, Any]
 ANSWERS: Final[dict[type, tuple[type, ...]]] = {
     PagesAsk: (PagesReply,),
     PagesOffer: (WriteReply,),
-    Write: (WriteReply, Contested),
-    HintedWrite: (WriteReply, Contested),
+    Write: (WriteReply, Conflict),
+    HintedWrite: (WriteReply, Conflict),
     FarWrite: (WriteReply,),
     TakeNotice: (TakeNoticeReply,),
     ReceiptsWrite: (ReceiptsReply,),
     ReceiptsAsk: (ReceiptsReply,),
-    EndingsAsk: (EndingsReply,),
-    BacklogAsk: (EndingsReply,),
+    DeduplicationAsk: (DeduplicationReply,),
+    BacklogAsk: (DeduplicationReply,),
     Read: (ReadReply,),
     ReadAfterPuts: (ReadReply,),
     HintedRead: (ReadReply,),
@@ -107,7 +107,7 @@ ANSWERS: Final[dict[type, tuple[type, ...]]] = {
     ReachableAsk: (ReachableReply,),
     TracesAsk: (TracesReply,),
     ForwardGet: (ForwardReply,),
-    ForwardLifetime: (ForwardReply,),
+    ForwardExpiry: (ForwardReply,),
     ForwardPut: (ForwardReply,),
 }
 """Question → what answers it."""

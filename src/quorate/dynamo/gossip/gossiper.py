@@ -24,10 +24,10 @@ from quorate.dynamo.gossip.gossip import (
     RingRank,
     next_generation,
 )
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.view import ClusterView
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.peers.clocks import Clocks
 from quorate.node.transactions.emptied_note import EmptiedNote
 from quorate.storage.documents import load_whole, sealed
@@ -46,8 +46,8 @@ class GossipRounds:
         ports: Ports,
         view: ClusterView,
         clocks: Clocks,
-        rings: RingKeeper,
-        filling: Filling,
+        rings: CurrentRing,
+        bootstrap: Bootstrap,
         emptied: EmptiedNote,
         own: Member,
         software: str,
@@ -56,7 +56,7 @@ class GossipRounds:
         self._view = view
         self._clocks = clocks
         self._rings = rings
-        self._filling = filling
+        self._bootstrap = bootstrap
         self._emptied = emptied
         self._own = own
         self._software = software
@@ -106,7 +106,7 @@ class GossipRounds:
             client_address=own.client_address,
             http_address=own.http_address,
             software=self._software,
-            lacks_writes=self._filling.lacks_writes() or bool(self._emptied.notice),
+            lacks_writes=self._bootstrap.lacks_writes() or bool(self._emptied.notice),
         )
 
     def _round(self) -> None:

@@ -7,7 +7,7 @@ from functools import partial
 
 from quorate.base.failure import Failure, FailureKind
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.failure_detector import FailureDetector
 from quorate.dynamo.gossip.lost_contacts import LostContacts
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
@@ -27,9 +27,9 @@ class Peers:
 
     __slots__ = (
         "_apart_since_ms",
-        "_fence",
         "_lost",
         "_ports",
+        "_read_only_mode",
         "_suspected",
         "_unusable_ms",
         "_view",
@@ -46,10 +46,10 @@ class Peers:
         "steady_since",
     )
 
-    def __init__(self, ports: Ports, fence: Fence, view: ClusterView) -> None:
+    def __init__(self, ports: Ports, read_only_mode: ReadOnlyMode, view: ClusterView) -> None:
         self._ports = ports
         self.own_number = ports.number
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._unusable_ms = 0.0
         self._apart_since_ms = 0
         self._lost: set[int] = set()
@@ -66,7 +66,7 @@ class Peers:
         """When (Unix milliseconds) this node last started, stalled, or gained or lost a peer. It may have missed writes
         around that time."""
         self.steady_since = 0
-        """An HLC time after that moment, which the first write of cells sets; 0: there has been none."""
+        """An HLC time after that moment, which the first write of elements sets; 0: there has been none."""
         self.clocks = Clocks(ports, view)
         self.detector = FailureDetector()
         self.disconnected: dict[int, float] = dict.fromkeys(view.other_numbers, ports.clock.monotonic_ms())
@@ -90,7 +90,7 @@ class Peers:
     def usable(self, member: int) -> bool:
         """Is `member` connected and not suspected? True of this node itself unless it is fenced."""
         if member == self.own_number:
-            return not self._fence.reason
+            return not self._read_only_mode.reason
         return member not in self.disconnected and member not in self.detector.suspects
 
     def apart_since_ms(self, members: tuple[int, ...], after_ms: int) -> int:

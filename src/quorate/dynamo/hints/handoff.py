@@ -13,7 +13,7 @@ one; so does one whose home keeps that key no more. A node that has left the clu
 homes that are away: its peers will not know it much longer, so the replicas that can be reached take what it keeps.
 
 A home is told in the introductions that there are hints for it, and asks again until there are none: so it knows that
-it missed something (`filling`).
+it missed something (`bootstrap`).
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.keyspace import is_storage_key
 from quorate.base.limits import BYTES_PER_MS_MIN, HINTS_BYTES_IN_FLIGHT_MAX, HINTS_IN_FLIGHT_MAX, REQUEST_TIMEOUT_MAX_MS
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.hint import Hint, record_of, split_hint_key, unpack_hint
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Write
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
@@ -84,20 +84,20 @@ class Handoff:
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
         peers: Peers,
         load: Load,
         storage: Storage,
-        filling: Filling,
+        bootstrap: Bootstrap,
     ) -> None:
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._peers = peers
         self._load = load
         self._storage = storage
-        self._filling = filling
+        self._bootstrap = bootstrap
         self._served: dict[int, bool] = {}
         """Homes that have been offered all their hints since they connected. They may have refused some."""
         self._deliveries: dict[int, _Delivery] = {}
@@ -111,7 +111,7 @@ class Handoff:
 
         def look() -> None:
             self._ports.scheduler.call_later(PASS_INTERVAL_MS, look)
-            for home in list(self._storage.hints.by_home):
+            for home in list(self._storage.hints.by_replica):
                 self.wake(home)
 
         self._ports.scheduler.call_later(PASS_INTERVAL_MS, look)
@@ -122,7 +122,7 @@ class Handoff:
 
     def owes(self) -> list[int]:
         """The homes that have missed something which is kept here."""
-        return [home for home in self._storage.hints.by_home if home not in self._served]
+        return [home for home in self._storage.hints.by_replica if home not in self._served]
 
     def on_disconnected(self, home: int) -> None:
         self._served.pop(home, None)
@@ -132,7 +132,7 @@ class Handoff:
         redirected = home in self._view.names and not self._peers.usable(home) and self._view.is_member
         if not redirected:
             self._detour_ms.pop(home, None)
-        if home in self._deliveries or home not in self._storage.hints.by_home or self._fence.broken:
+        if home in self._deliveries or home not in self._storage.hints.by_replica or self._read_only_mode.broken:
             return
         if redirected and not self._detour_due(home):
             return
@@ -270,7 +270,7 @@ class Handoff:
         key = split_hint_key(stored_key)[1]
         placement = self._view.placement_of(key)
         passed_on = self._ports.number in placement.copies and member in placement.copies
-        kind = Write if member in placement.homes or passed_on else FarWrite
+        kind = Write if member in placement.write_replicas or passed_on else FarWrite
         return kind(number, timeout_ms, self._view.version, key, hint.body, self._view.bucket_of(key).flags)
 
     def _targets(self, home: int, stored_key: bytes, redirected: bool) -> list[int]:
@@ -279,18 +279,23 @@ class Handoff:
         """
         key = split_hint_key(stored_key)[1]
         placement = self._view.placement_of(key)
-        if int.from_bytes(key[:2], "big") in self._filling.held_back or self._storage.withheld.holds(key):
+        if int.from_bytes(key[:2], "big") in self._bootstrap.held_back or self._storage.withheld.holds(key):
             return []
         if self._view.is_member and self._view.bucket_of(key).converting:
             return []  # `node.buckets.conversion` sends it to all replicas.
-        if not self._view.is_member and not (home in placement.keepers and self._peers.usable(home)):
-            return [member for member in placement.homes if self._peers.usable(member)]
-        if home not in placement.keepers:
-            return [*placement.homes, *(self._peers.first_usable(homes) or homes[0] for homes in placement.far)]
+        if not self._view.is_member and not (home in placement.all_replicas and self._peers.usable(home)):
+            return [member for member in placement.write_replicas if self._peers.usable(member)]
+        if home not in placement.all_replicas:
+            return [
+                *placement.write_replicas,
+                *(self._peers.first_usable(write_replicas) or write_replicas[0] for write_replicas in placement.far),
+            ]
         if not redirected:
             return [home]
-        homes = next((homes for homes in placement.far if home in homes), placement.homes)
-        return [member for member in homes if member != home]
+        write_replicas = next(
+            (write_replicas for write_replicas in placement.far if home in write_replicas), placement.write_replicas
+        )
+        return [member for member in write_replicas if member != home]
 
     def _on_outcome(self, home: int, delivery: _Delivery, stored_key: bytes, stored: bytes, *, gone: bool) -> None:
         delivery.in_flight -= 1

@@ -16,12 +16,12 @@ from quorate.base.keyspace import prefix_end
 from quorate.base.limits import EXCHANGE_RECORD_BYTES_MAX, HINTS_BYTES_IN_FLIGHT_MAX
 from quorate.base.ports import Clock, Engine, Space
 from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, record_of, split_hint_key, unpack_hint
-from quorate.dynamo.quorum.messages import FLAG_FSYNC, FLAG_KEEPS_CELLS, FLAG_REGISTER, FLAG_REPLACES_ALL
+from quorate.dynamo.quorum.messages import FLAG_FSYNC, FLAG_KEEPS_ELEMENTS, FLAG_REGISTER, FLAG_REPLACES_ALL
 from quorate.dynamo.versions.actor import remembers
 from quorate.dynamo.versions.record import Actor, Record, encode_record, record_of_peer
 from quorate.node.consensus.registers import Merge, joined
 from quorate.node.pages.replica.store import PageStore
-from quorate.node.retries.deduplication_store import EndingStore
+from quorate.node.retries.deduplication_store import DeduplicationStore
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 
 log = logging.getLogger(__name__)
@@ -59,7 +59,7 @@ class HintStore:
         bytes_max: int,
         count: Callable[[str], None],
         pages: PageStore,
-        endings: EndingStore,
+        endings: DeduplicationStore,
     ) -> None:
         self._endings = endings
         self._pages = pages
@@ -68,7 +68,7 @@ class HintStore:
         self._clock = clock
         self.bytes_max = bytes_max
         self._count = count
-        self.by_home: dict[int, HomeCount] = {}
+        self.by_replica: dict[int, HomeCount] = {}
         self.in_memory: Counter[bytes] = Counter()
         """The keys of records that this node keeps sending, and may not store (`node.leases.requeue`)."""
         self.size_bytes = 0
@@ -104,7 +104,7 @@ class HintStore:
             body = encode_record(record)
             if remembers(old.hint.actor, old.record.clock, record.clock):
                 actor = actor or old.hint.actor
-        stored = pack_hint(stored_key, Hint(flags & ~(FLAG_REPLACES_ALL | FLAG_KEEPS_CELLS), actor, body))
+        stored = pack_hint(stored_key, Hint(flags & ~(FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS), actor, body))
         if len(body) > EXCHANGE_RECORD_BYTES_MAX:
             self._count("hints_refused")
             raise Overloaded("this node's hint for the key would be too large to be delivered", 1_000)
@@ -130,7 +130,7 @@ class HintStore:
 
     def all_delivered(self, home: int, before_ms: float) -> None:
         """What was kept for `home` before this moment has been delivered."""
-        count = self.by_home.get(home)
+        count = self.by_replica.get(home)
         if count is not None:
             count.since_ms = max(count.since_ms, before_ms)
 
@@ -152,20 +152,21 @@ class HintStore:
         """Does this node keep anything of `key`, for any home? Raises `StorageError`."""
         if key in self.in_memory:
             return True
-        return any(self._commits.get_hint(hint_key(home, key)) is not None for home in self.by_home)
+        return any(self._commits.get_hint(hint_key(home, key)) is not None for home in self.by_replica)
 
-    def held(self, homes: Sequence[int], key: bytes, actor_of: int = 0) -> tuple[Record | None, int]:
-        """What this node keeps of `key` for any of `homes`, merged; and the actor to go on with for `actor_of`, or 0.
+    def held(self, write_replicas: Sequence[int], key: bytes, actor_of: int = 0) -> tuple[Record | None, int]:
+        """What this node keeps of `key` for any of `write_replicas`, merged; and the actor to go on with for
+        `actor_of`, or 0.
 
         An actor lives and ends with one hint. Another home's hint may hold it with fewer events, and going on from
         there would issue a dot twice.
         """
-        if not self.by_home:
+        if not self.by_replica:
             return None, 0
         record: Record | None = None
         actor = 0
         known: dict[Actor, int] = {}
-        for home in homes:
+        for home in write_replicas:
             kept, _ = self._read(hint_key(home, key))
             if kept is not None:
                 record = kept.record if record is None else self._pages.synced(key, record, kept.record)
@@ -175,13 +176,13 @@ class HintStore:
             actor = 0
         return record, actor
 
-    def held_written(self, homes: Sequence[int], key: bytes) -> Record | None:
+    def held_written(self, write_replicas: Sequence[int], key: bytes) -> Record | None:
         """As `held`, for whoever shows it to somebody else: a kill does not take it back any more."""
-        if not self.by_home:
+        if not self.by_replica:
             return None
-        for home in homes:
+        for home in write_replicas:
             self._commits.write_hint_if_queued(hint_key(home, key))
-        return self.held(homes, key)[0]
+        return self.held(write_replicas, key)[0]
 
     def _read(self, stored_key: bytes) -> tuple[_Kept | None, int]:
         """(the hint, its size in bytes with its key); a damaged one counts as not there, but its size counts."""
@@ -198,14 +199,14 @@ class HintStore:
             return None, size_bytes
 
     def _add(self, home: int, hints: int, size_bytes: int) -> None:
-        count = self.by_home.get(home)
+        count = self.by_replica.get(home)
         if count is None:
-            count = self.by_home[home] = HomeCount(self._clock.monotonic_ms())
+            count = self.by_replica[home] = HomeCount(self._clock.monotonic_ms())
         count.hints += hints
         count.size_bytes += size_bytes
         self.size_bytes += size_bytes
         if count.hints <= 0:
-            del self.by_home[home]
+            del self.by_replica[home]
 
 
 def _merged(old: Record, new: Record, merge: Merge) -> Record:

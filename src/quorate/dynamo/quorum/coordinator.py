@@ -24,16 +24,16 @@ from quorate.base.limits import (
     SLOTS,
 )
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.quorum.get_operation import GetOperation, GetReply
 from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.quorum.messages import FLAG_KEEPS_CELLS, FLAG_REPLACES_ALL
+from quorate.dynamo.quorum.messages import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.dynamo.quorum.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.dynamo.quorum.put_plan import PutPlan, plan_put
 from quorate.dynamo.quorum.requests import GetRequest, PutReply, PutRequest, PutResult
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.ring.ring import shown_region
 from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
@@ -47,39 +47,39 @@ from quorate.net.waits import run
 from quorate.node.batches.batch_replica import BatchReplica
 from quorate.node.batches.get_batches import GetBatches
 from quorate.node.batches.put_batches import BatchedPut, PutBatches
-from quorate.node.buckets.conversion_rules import revives_cells, settled
+from quorate.node.buckets.conversion_rules import revives_elements, settled
 from quorate.node.buckets.live_buckets import RETIRED, LiveBuckets
 from quorate.node.buckets.lone_writes import LoneWrites
 from quorate.node.consensus.deliveries import Deliveries
-from quorate.node.consensus.expiry import change_register_lifetime
+from quorate.node.consensus.expiry import change_register_expiry
 from quorate.node.consensus.proposer import RegisterOperation
 from quorate.node.crdt.changes import ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, Change, adds_data, long_write_ms
 from quorate.node.crdt.elements import EXPIRY, has_names
 from quorate.node.crdt.key_queues import KeyQueues, WaitingRequest
-from quorate.node.crdt.operation import CellOperation
+from quorate.node.crdt.operation import ElementOperation
 from quorate.node.crdt.removals import NEEDS_REPLICA, needs_replica
 from quorate.node.crdt.rules import rules_of
-from quorate.node.expiry.operation import LifetimeOperation, LifetimeReply
+from quorate.node.expiry.operation import ExpiryOperation, ExpiryReply
 from quorate.node.leases.completions import Receipts
 from quorate.node.leases.first_region import FirstRegionTurn, Takes
 from quorate.node.leases.lease_table import takes_data
-from quorate.node.leases.leases import Turns
+from quorate.node.leases.leases import Leases
 from quorate.node.leases.move_locks import Claims, first_region_ms, needs_one_coordinator
-from quorate.node.leases.origin_nodes import Takers
+from quorate.node.leases.origin_nodes import OriginNodes
 from quorate.node.leases.requeue import PutBacks
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.pages.replica.incremental_writes import select
 from quorate.node.pages.replica.paged_puts import PagedPuts
 from quorate.node.pages.selections import LongSelection
 from quorate.node.regions.messages import FarWrite
-from quorate.node.regions.replication import FarCopies
+from quorate.node.regions.replication import CrossRegionReplication
 from quorate.node.restore.write_holds import WriteHolds
 from quorate.node.retries import ended_retries, repeat_reads, repeats
 from quorate.node.retries.late_attempts import LateAttempts
 from quorate.node.retries.retention import has_long_list
-from quorate.node.store import LifetimeRequest
+from quorate.node.store import ExpiryRequest
 from quorate.node.tombstones.witnesses import Witnesses, witnesses_of
-from quorate.node.transactions.lock_table import Gate
+from quorate.node.transactions.lock_table import LockTable
 from quorate.node.transactions.protocol import is_ordinary
 
 HELD_BACK: Final = "this node's copy is an old one and is compared with the others first; ask another node"
@@ -101,7 +101,7 @@ def _nothing_done(error: CallerError | Overloaded | StorageError) -> Failure:
     return Failure("unavailable", f"this node's disk failed: {error}")
 
 
-def _changes_cells(request: GetRequest | PutRequest) -> bool:
+def _changes_elements(request: GetRequest | PutRequest) -> bool:
     """Is it one of those that wait for each other in a bucket with conflicts?"""
     if not isinstance(request, PutRequest) or _is_for_register(request):
         return False
@@ -112,7 +112,7 @@ def _is_for_register(request: PutRequest) -> bool:
     """True if it was made for a `conflicts=none` bucket, which may have become always writable since."""
     if request.delivery is not None or request.step is not None:
         return True
-    changes = request.changes  # `LifetimeOperation` changes a lifetime only if the key is present.
+    changes = request.changes  # `ExpiryOperation` changes a lifetime only if the key is present.
     return len(changes) == 1 and changes[0].name == EXPIRY and not changes[0].conditions & IF_KEY_PRESENT
 
 
@@ -121,14 +121,14 @@ def _size_of(changes: tuple[Change, ...]) -> int:
 
 
 def _may_lack_parts(request: PutRequest) -> bool:
-    """True if its context is of a key with cells, or with many retries."""
+    """True if its context is of a key with elements, or with many retries."""
     context = request.context
     return context is not None and (bool(context.marks) or repeats.needs_version(context))
 
 
-def _holds_cells(record: Record | None) -> bool:
+def _holds_elements(record: Record | None) -> bool:
     """True if `record` holds a counter or a collection."""
-    return record is not None and has_names(record.cells)
+    return record is not None and has_names(record.elements)
 
 
 def _spares_expired(request: PutRequest) -> bool:
@@ -141,8 +141,8 @@ def _is_plain(request: PutRequest) -> bool:
 
 
 def _as_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> PutRequest:
-    """A put or delete that replaces everything, as changes of cells. So it comes before or after each increment, at the
-    node that counts; and an increment after it does not bring back those before it."""
+    """A put or delete that replaces everything, as changes of elements. So it comes before or after each increment, at
+    the node that counts; and an increment after it does not bring back those before it."""
     changes = [Change(CLEAR, b"")]
     if not request.delete:
         changes.append(Change(EXCHANGE, b"", request.value))
@@ -173,10 +173,10 @@ def _refuse_growth(record: Record | None, body: bytes) -> None:
 def _converted(body: bytes, now_ms: int) -> bytes:
     """The record of a put during a conversion, which may have passed its key already.
 
-    Raises `Overloaded` if expired cells would return with it. Only the merge of all replicas may drop those.
+    Raises `Overloaded` if expired elements would return with it. Only the merge of all replicas may drop those.
     """
     record = settled(decode_record(body), "siblings", now_ms)
-    if revives_cells(record, now_ms):
+    if revives_elements(record, now_ms):
         raise Overloaded(_WOULD_REVIVE, 1_000)
     return encode_record(record)
 
@@ -200,39 +200,41 @@ class Coordinator:
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
         peers: Peers,
         load: Load,
-        rings: RingKeeper,
+        rings: CurrentRing,
         storage: Storage,
-        filling: Filling,
+        bootstrap: Bootstrap,
     ) -> None:
         self.ports = ports
-        self.fence = fence
+        self.read_only_mode = read_only_mode
         self.view = view
         self.peers = peers
         self.load = load
         self.rings = rings
         self.storage = storage
-        self.filling = filling
+        self.bootstrap = bootstrap
         self.queues = KeyQueues(self, self._begin_queued)
-        self.gate = Gate(self)
+        self.lock_table = LockTable(self)
         self._paged_puts = PagedPuts(storage)
         self.deliveries = Deliveries(ports.number)
         self.write_holds = WriteHolds(ports.clock)
-        self.far_copies = FarCopies(ports, fence, view, peers, rings, storage)
-        peers.dispatch.register({FarWrite: self.far_copies.on_far_write})
+        self.cross_region = CrossRegionReplication(ports, read_only_mode, view, peers, rings, storage)
+        peers.dispatch.register({FarWrite: self.cross_region.on_far_write})
         self._get_batches, self._put_batches = GetBatches(self), PutBatches(self)
-        peers.dispatch.register(BatchReplica(ports, fence, view, peers.dispatch, storage, filling).handlers())
-        self.turns = Turns(self)
+        peers.dispatch.register(
+            BatchReplica(ports, read_only_mode, view, peers.dispatch, storage, bootstrap).handlers()
+        )
+        self.turns = Leases(self)
         self.first_turns: dict[bytes, FirstRegionTurn] = {}
         """The turns that this node holds in the first region, by key."""
         self.receipts = Receipts(self)
-        self.late_attempts = LateAttempts(ports, fence, view, peers, load, storage)
+        self.late_attempts = LateAttempts(ports, read_only_mode, view, peers, load, storage)
         self.claims = Claims(self)
         self.takes = Takes(self)
-        self.takers = Takers(self)
+        self.origin_nodes = OriginNodes(self)
         self._put_backs = PutBacks(self)
         self.live_buckets = LiveBuckets(self)
         self.lone_writes = LoneWrites(self)
@@ -246,7 +248,7 @@ class Coordinator:
             traffic.countdown -= 1
             if traffic.countdown <= 0:
                 traffic.sample(request.bucket, request.key, False)
-        if self.view.has_bucket_generations:
+        if self.view.has_bucket_epochs:
             request = self.live_buckets.of_get(request)
         name, own_key = request.bucket, request.key
         bucket = self.view.bucket(name)
@@ -286,19 +288,19 @@ class Coordinator:
 
     def _begin_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
         if self.view.bucket_of(key).serialised:
-            admitted = self.gate.admit(key, self._without_takers(requests))
+            admitted = self.lock_table.admit(key, self._without_takers(requests))
             if admitted:
                 RegisterOperation(self, key, admitted, done).start()
             else:
                 done(key)
             return
-        changes = [one for one in requests if _changes_cells(one.request)]
+        changes = [one for one in requests if _changes_elements(one.request)]
         for one in requests:
             if one not in changes:
                 failed = self.load.get_failed if isinstance(one.request, GetRequest) else self.load.put_failed
                 one.answer(failed(Failure("unavailable", WITH_CONFLICTS)))
         if changes:
-            CellOperation(self, key, changes, done).start()
+            ElementOperation(self, key, changes, done).start()
         else:
             done(key)
 
@@ -306,7 +308,7 @@ class Coordinator:
         """Refuse pops that began in an always-writable bucket. A register would send their takers no notice."""
         others: list[WaitingRequest] = []
         for one in requests:
-            if type(one.request) is PutRequest and one.request.taker is not None:
+            if type(one.request) is PutRequest and one.request.origin_node is not None:
                 one.answer(self.load.put_failed(Failure("unavailable", WITHOUT_CONFLICTS)))
             else:
                 others.append(one)
@@ -342,9 +344,9 @@ class Coordinator:
     def put(self, request: PutRequest, reply: PutReply, remaining_ms: int = 0, caught_up: bool = False) -> None:
         """Coordinate or forward a put or delete. `remaining_ms` is set (above 0) if another node forwarded it.
 
-        Changes of cells go to the first replica that can be used, which does those of one key together, one after the
-        other. Two coordinators would each need a second round for nearly every change. A DEL of something else is often
-        one of many, and is done here.
+        Changes of elements go to the first replica that can be used, which does those of one key together, one after
+        the other. Two coordinators would each need a second round for nearly every change. A DEL of something else is
+        often one of many, and is done here.
 
         `caught_up`: this node has read the other replicas for it (`repeats.needs_read`).
         """
@@ -353,7 +355,7 @@ class Coordinator:
             traffic.countdown -= 1
             if traffic.countdown <= 0:
                 traffic.sample(request.bucket, request.key, True)
-        if not self.view.has_bucket_generations:
+        if not self.view.has_bucket_epochs:
             self._put(request, reply, remaining_ms, caught_up)
         elif (live := self.live_buckets.of_put(request, reply, remaining_ms)) is not None:
             self._put(live[0], live[1], remaining_ms, caught_up)
@@ -390,18 +392,20 @@ class Coordinator:
         partition, placement = self.place(bucket, name, key)
         if changes and not remaining_ms:
             timeout_ms += 0 if request.timeout_ms else first_region_ms(self, request, placement)
-            request, reply = self.takers.open(request, reply, timeout_ms) if takes_data(changes) else (request, reply)
+            request, reply = (
+                self.origin_nodes.open(request, reply, timeout_ms) if takes_data(changes) else (request, reply)
+            )
             reply = self.claims.following_up(request, timeout_ms, reply)
         # Where its copy is being filled, others know better what a put overwrites that does not say so itself.
-        elsewhere = partition in self.filling.partitions and (
-            partition in self.filling.held_back or (request.context is None and not remaining_ms)
+        elsewhere = partition in self.bootstrap.partitions and (
+            partition in self.bootstrap.held_back or (request.context is None and not remaining_ms)
         )
         in_turn = bool(changes) or bucket.serialised
         if in_turn and not (remaining_ms or elsewhere) and placement.replicas[0] != self.ports.number:
             elsewhere = self._is_for_another(request, placement)
         is_here = placement.coordinates and not elsewhere
         is_here = is_here or (request.is_local and self._may_store(bucket, placement, partition))
-        if is_here and not (self.fence.no_growth and self._is_fenced_for(request)):
+        if is_here and not (self.read_only_mode.no_growth and self._is_fenced_for(request)):
             self.load.traffic.note_write(partition, name, key, size_bytes, bool(changes))
             self._coordinate_put(request, reply, bucket, placement, partition, w, timeout_ms, None, caught_up)
         else:
@@ -410,9 +414,9 @@ class Coordinator:
     def _is_fenced_for(self, request: PutRequest) -> bool:
         """A nearly full node still coordinates removals, the end of a transaction, the return of popped data, and a
         write whose claim it has granted."""
-        if self.fence.reason:
+        if self.read_only_mode.reason:
             return True
-        if not self.fence.no_growth or request.delete or request.is_local or request.claim:
+        if not self.read_only_mode.no_growth or request.delete or request.is_local or request.claim:
             return False
         if request.changes:
             return any(map(adds_data, request.changes))
@@ -420,7 +424,7 @@ class Coordinator:
 
     def _may_store(self, bucket: BucketView, placement: Placement, partition: int) -> bool:
         """True if this node may coordinate a write of an always-writable bucket, as a replica or as a fallback."""
-        if bucket.serialised or partition in self.filling.held_back:
+        if bucket.serialised or partition in self.bootstrap.held_back:
             return False
         return placement.coordinates or (placement.may_act_as_fallback and not bucket.is_strict(placement))
 
@@ -431,10 +435,10 @@ class Coordinator:
             return next((one for one in placement.replicas if one == own or self.peers.usable(one)), 0) != own
         return self.peers.in_order(placement.replicas)[:1] != [own]
 
-    def change_lifetime(self, request: LifetimeRequest, reply: LifetimeReply) -> None:
+    def change_expiry(self, request: ExpiryRequest, reply: ExpiryReply) -> None:
         """Change when the values of a key expire."""
-        if self.view.has_bucket_generations:
-            request = replace(request, bucket=self.view.bucket_generations.live(bucket_name(request.bucket)))
+        if self.view.has_bucket_epochs:
+            request = replace(request, bucket=self.view.bucket_epochs.live(bucket_name(request.bucket)))
         bucket = self.view.bucket(request.bucket)
         refusal = self._refusal("w", bucket.w, bucket.n_max) or self.write_holds.refusal(request.bucket)
         if bucket.read_only:
@@ -444,11 +448,11 @@ class Coordinator:
             return
         timeout_ms = self._timeout_ms(request.timeout_ms)
         if bucket.serialised:
-            change_register_lifetime(self.put, request, timeout_ms, reply)
+            change_register_expiry(self.put, request, timeout_ms, reply)
         elif request.conditions:
             reply(self.load.put_failed(Failure("caller", needs_serialised(request.bucket))))
         else:
-            LifetimeOperation(self, request, timeout_ms, reply).start()
+            ExpiryOperation(self, request, timeout_ms, reply).start()
 
     def _forward_put(
         self,
@@ -467,11 +471,11 @@ class Coordinator:
 
         def coordinate(request: PutRequest, left_ms: int, reply: PutReply) -> None:
             if self._is_fenced_for(request):
-                why = f"no other replica took the write, and this node is fenced: {self.fence.no_growth}"
+                why = f"no other replica took the write, and this node is fenced: {self.read_only_mode.no_growth}"
                 reply(self.load.put_failed(Failure("unavailable", why)))
             elif not placement.may_act_as_fallback:
                 reply(self.load.put_failed(self._cannot_keep(placement)))
-            elif partition in self.filling.held_back:
+            elif partition in self.bootstrap.held_back:
                 reply(self.load.put_failed(Failure("unavailable", HELD_BACK)))
             elif not bucket.serialised and self.live_buckets.has_ended(request.bucket):
                 reply(self.load.put_failed(Failure("unavailable", RETIRED)))
@@ -566,7 +570,7 @@ class Coordinator:
             return
         try:
             found = self.held(key, placement, plan)
-            if first is None and _holds_cells(found[0]) and _is_plain(request):
+            if first is None and _holds_elements(found[0]) and _is_plain(request):
                 self.put(_as_changes(request, self.ports.clock.wall_ms(), timeout_ms), reply)
                 return
             earlier = repeats.judge(self, placement, key, found, request, timeout_ms) if request.operation else None
@@ -590,28 +594,28 @@ class Coordinator:
         put = BatchedPut(bucket, placement, plan, key, body, result, timeout_ms, strict, reply)
         put.previous_digest = previous_digest
         if replaces_all:
-            put.flags |= FLAG_REPLACES_ALL if request.context is None else FLAG_REPLACES_ALL | FLAG_KEEPS_CELLS
+            put.flags |= FLAG_REPLACES_ALL if request.context is None else FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS
         if request.operation and placement.coordinates:
             self.storage.records.recent.note(key, request.operation, request.value, request.delete)
         self._start_put(put, w, marker, found, witnesses if replaces_all else None)
 
     def _start_put(self, put: BatchedPut, w: int, marker: int, found: Previous, witnesses: Witnesses | None) -> None:
         """Store and send the new record: in a batch, or with an operation of its own."""
-        uncertain = bool(put.flags & FLAG_REPLACES_ALL) and self.filling.may_lack_writes(put.key)
-        replaces_cells = _holds_cells(found[0])
+        uncertain = bool(put.flags & FLAG_REPLACES_ALL) and self.bootstrap.may_lack_writes(put.key)
+        replaces_elements = _holds_elements(found[0])
         if put.result.context.ended and put.placement.coordinates:
             self.storage.endings.note(put.key, found[0], decode_record(put.body))
-        if witnesses is None and not uncertain and not replaces_cells and self._put_batches.takes(put):
+        if witnesses is None and not uncertain and not replaces_elements and self._put_batches.takes(put):
             self._put_batches.add(put, w, marker, found[2])
             return
-        home = 0 if put.placement.coordinates else put.plan.homes_without_fallback.pop(0)
+        home = 0 if put.placement.coordinates else put.plan.replicas_without_fallback.pop(0)
         operation = put.operation(self, w, home or self.ports.number, None)
         operation.uncertain_copies, operation.witnesses = int(uncertain), witnesses
-        operation.cell_coordinator = self.cell_coordinator(put.placement) if replaces_cells else 0
+        operation.element_coordinator = self.element_coordinator(put.placement) if replaces_elements else 0
         self.store_and_send(operation, home, marker, found[2])
 
-    def cell_coordinator(self, placement: Placement) -> int:
-        """The other replica that may change cells without reading first; 0: there is none."""
+    def element_coordinator(self, placement: Placement) -> int:
+        """The other replica that may change elements without reading first; 0: there is none."""
         first = self.peers.in_order(placement.replicas)[:1]
         return first[0] if first and first[0] != self.ports.number else 0
 
@@ -654,7 +658,9 @@ class Coordinator:
         self, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
     ) -> Witnesses | None:
         """The replicas that must store `request`, or None if any `w` nodes are enough."""
-        if bucket.serialised or not needs_replica(request, bucket.last_write_wins, self.view.names, placement.keepers):
+        if bucket.serialised or not needs_replica(
+            request, bucket.last_write_wins, self.view.names, placement.all_replicas
+        ):
             return None
         return witnesses_of(self, request, bucket, placement, key, w)
 
@@ -670,11 +676,11 @@ class Coordinator:
             message = f"the write needs {w} nodes and {w - lacking} can be reached"
             return self.load.put_failed(self.peers.failure("unavailable", message, plan.unusable))
         if bucket.every_region:
-            for homes in placement.far:
-                if not self.peers.first_usable(homes):
-                    region = shown_region(self.view.region_of[homes[0]])
+            for write_replicas in placement.far:
+                if not self.peers.first_usable(write_replicas):
+                    region = shown_region(self.view.region_of[write_replicas[0]])
                     message = f"this bucket has w=each, and {region} cannot be reached"
-                    return self.load.put_failed(self.peers.failure("unavailable", message, list(homes)))
+                    return self.load.put_failed(self.peers.failure("unavailable", message, list(write_replicas)))
         return plan
 
     def held(self, key: bytes, placement: Placement, plan: PutPlan) -> Previous:
@@ -682,7 +688,7 @@ class Coordinator:
         if placement.coordinates:
             found = self.storage.records.previous(key)
         else:
-            record, marker = self.storage.hints.held(placement.homes, key, plan.homes_without_fallback[0])
+            record, marker = self.storage.hints.held(placement.write_replicas, key, plan.replicas_without_fallback[0])
             found = (record, marker, NO_PREVIOUS)
         first_actor = self.storage.first_actor
         return (found[0], 0, found[2]) if first_actor and found[1] < first_actor else found
@@ -721,7 +727,7 @@ class Coordinator:
                 result = Failure("unknown", text, result.missing)
             reply(result)
 
-        if partition in self.filling.held_back:
+        if partition in self.bootstrap.held_back:
             or_unknown(self.load.put_failed(Failure("unavailable", HELD_BACK)))
             return
         if bucket.serialised:
@@ -760,15 +766,15 @@ class Coordinator:
         reply: Callable[[Any], None],
         remaining_ms: int,
         as_fallback: Callable[[Any, int, Callable[[Any], None]], None],
-        homes_only: bool,
+        replicas_only: bool,
     ) -> None:
         if remaining_ms:
             why = "it holds no replica of the key"
             if placement.coordinates:
-                why = self.fence.no_growth or HELD_BACK
+                why = self.read_only_mode.no_growth or HELD_BACK
             reply(Failure("unavailable", f"the node that the request was handed to cannot serve it: {why}"))
             return
-        ForwardOperation(self, placement, request, timeout_ms, reply, as_fallback, homes_only).start()
+        ForwardOperation(self, placement, request, timeout_ms, reply, as_fallback, replicas_only).start()
 
     def _timeout_ms(self, asked_ms: int, size_bytes: int = 0, changes: int = 0, put: PutRequest | None = None) -> int:
         """The client's time limit, or else this node's, which is longer for a large write."""

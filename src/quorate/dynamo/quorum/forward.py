@@ -41,11 +41,11 @@ class ForwardOperation:
         "candidates",
         "coordinator",
         "doubt",
-        "homes_only",
         "id",
         "may_have_arrived",
         "patience_ms",
         "placement",
+        "replicas_only",
         "reply",
         "request",
         "sent_ms",
@@ -65,14 +65,14 @@ class ForwardOperation:
         timeout_ms: int,
         reply: Callable[[Any], None],
         as_fallback: Callable[[Any, int, Callable[[Any], None]], None],
-        homes_only: bool,
+        replicas_only: bool,
     ) -> None:
-        """With `homes_only` replicas that are suspected are asked if there are no others; else `as_fallback` is
+        """With `replicas_only` replicas that are suspected are asked if there are no others; else `as_fallback` is
         called."""
         self.coordinator = coordinator
         self.version = coordinator.view.version
         self.as_fallback = as_fallback
-        self.homes_only = homes_only
+        self.replicas_only = replicas_only
         self.placement = placement
         self.request = request
         self.timeout_ms = timeout_ms
@@ -85,9 +85,9 @@ class ForwardOperation:
             is_fixed = bool(request.changes) and needs_one_coordinator(request)
             candidates = list(placement.others) if is_fixed else coordinator.peers.in_order(placement.others)
             if coordinator.view.bucket(request.bucket).every_region:
-                waited_for = placement.keepers
+                waited_for = placement.all_replicas
         self.candidates = [member for member in candidates if coordinator.peers.usable(member)]
-        if homes_only and not self.candidates:
+        if replicas_only and not self.candidates:
             self.candidates = candidates
         self.started_ms = coordinator.ports.clock.monotonic_ms()
         self.patience_ms = coordinator.peers.patience_ms(waited_for)
@@ -193,9 +193,9 @@ class ForwardOperation:
             self.coordinator.peers.requests.remind(self.id, remaining_ms if last_third else self.attempt_ms)
 
     def _is_settled_here(self) -> bool:
-        """True for a pop or GETDEL whose target has stopped, if this node can go on without it (`takers`)."""
-        request, takers = self.request, self.coordinator.takers
-        return type(request) is PutRequest and takers.can_settle(request) and self._has_stopped()
+        """True for a pop or GETDEL whose target has stopped, if this node can go on without it (`origin_nodes`)."""
+        request, origin_nodes = self.request, self.coordinator.origin_nodes
+        return type(request) is PutRequest and origin_nodes.can_settle(request) and self._has_stopped()
 
     def _has_stopped(self) -> bool:
         detector = self.coordinator.peers.detector
@@ -222,12 +222,15 @@ class ForwardOperation:
     def _is_next_proposer(self) -> bool:
         """True if the other nodes will send their repeats here. Two proposers would outbid each other."""
         coordinator, request = self.coordinator, self.request
-        if not (self._has_delivery() and self.placement.coordinates and self.candidates) or coordinator.fence.reason:
+        if (
+            not (self._has_delivery() and self.placement.coordinates and self.candidates)
+            or coordinator.read_only_mode.reason
+        ):
             return False
         partition = coordinator.place(coordinator.view.bucket(request.bucket), request.bucket, request.key)[0]
         own = coordinator.ports.number
         first = next((member for member in self.placement.replicas if member in (own, self.candidates[0])), 0)
-        return first == own and partition not in coordinator.filling.partitions
+        return first == own and partition not in coordinator.bootstrap.partitions
 
     def _in_doubt(self) -> None:
         """The target may be doing it, or have done it: whoever does it from now on repeats it."""
@@ -252,7 +255,7 @@ class ForwardOperation:
         """May this node coordinate the request, although a replica may be doing so?"""
         if self._has_delivery():
             return self.placement.coordinates
-        return isinstance(self.request, PutRequest) and self.request.operation != 0 and not self.homes_only
+        return isinstance(self.request, PutRequest) and self.request.operation != 0 and not self.replicas_only
 
     def _retry_or_give_up(self, failure: Failure | None = None) -> None:
         if self._may_be_repeated() and self.candidates and not self._is_next_proposer():

@@ -36,7 +36,7 @@ from quorate.dynamo.versions.dotted_version_vectors import (
     sync,
 )
 from quorate.dynamo.versions.record import Record, encode_record
-from quorate.dynamo.versions.record_types import TOMBSTONE, Lifetime
+from quorate.dynamo.versions.record_types import TOMBSTONE, Expiry
 from quorate.net.messages import Status
 from quorate.net.waits import run
 from quorate.node.consensus.registers import is_being_written
@@ -74,7 +74,7 @@ def result_of(record: Record | None, key: bytes, now_ms: int, serialised: bool) 
     A register has no second rounds, and clients compare its contexts, so these go without `Context.shown`.
     """
     name = key_hash(key)
-    if record is not None and not record.cells:  # As `got`, but compiled.
+    if record is not None and not record.elements:  # As `got`, but compiled.
         context = context_of(record, name) if serialised else client_context(record, name)
         return GetResult(context, live_siblings(record, now_ms))
     return got(record, name, now_ms, not serialised)
@@ -94,12 +94,12 @@ def without_unread(
 
 
 def _may_hide_expired(record: Record, result: GetResult) -> bool:
-    """False for the usual records, without looking at each cell."""
-    cells = record.cells
-    if len(cells) < 2:
+    """False for the usual records, without looking at each element."""
+    elements = record.elements
+    if len(elements) < 2:
         return len(result.siblings) < len(record.siblings)
-    lifetime = cells[0].value
-    if type(lifetime) is not Lifetime or lifetime.keeps_expired or not cells[1].name:
+    lifetime = elements[0].value
+    if type(lifetime) is not Expiry or lifetime.keeps_expired or not elements[1].name:
         return True
     return not result.found or any(one.time < lifetime.since and one.kind != TOMBSTONE for one in record.siblings)
 
@@ -160,7 +160,7 @@ class GetOperation(GetTally):
         """The digest of the record about whose attempts the members were asked (`node.retries.late_attempts`)."""
         self.awaits_endings = False
         self.is_far = False
-        """The others are in another region. They send their records at once, and `far_copies` brings them ours."""
+        """The others are in another region. They send their records at once, and `cross_region` brings them ours."""
         self.fetching: list[int] = []
         self.digest = ABSENT_DIGEST
         self.merged = b""
@@ -176,18 +176,19 @@ class GetOperation(GetTally):
             candidates = self._with_fallbacks(candidates)
         super().__init__(r, [coordinator.ports.number, *candidates[: r - 1]], candidates[r - 1 :])
 
-    def _with_fallbacks(self, homes: list[int]) -> list[int]:
-        """`homes`, and the fallbacks that puts use for those out of reach: before suspects, which may never answer."""
+    def _with_fallbacks(self, write_replicas: list[int]) -> list[int]:
+        """`write_replicas`, and the fallbacks that puts use for those out of reach: before suspects, which may never
+        answer."""
         coordinator = self.coordinator
-        usable = [member for member in homes if coordinator.peers.usable(member)]
+        usable = [member for member in write_replicas if coordinator.peers.usable(member)]
         if len(usable) == len(self.placement.replicas) - self.placement.coordinates:
-            return homes
+            return write_replicas
         fallbacks = [
             m for m in self.placement.fallbacks if m != coordinator.ports.number and coordinator.peers.usable(m)
         ]
         # A put takes one for each replica at most; those that hold nothing are asked one after the other.
         del fallbacks[len(self.placement.replicas) :]
-        return usable + fallbacks + [member for member in homes if member not in usable]
+        return usable + fallbacks + [member for member in write_replicas if member not in usable]
 
     def start(self, reply: GetReply) -> None:
         """Read locally and ask the others; `reply` is called exactly once."""
@@ -233,7 +234,7 @@ class GetOperation(GetTally):
             if not self.placement.coordinates:
                 if self._held_back():
                     return self.on_failed(me)
-                record = coordinator.storage.hints.held_written(list(self.placement.homes), key)
+                record = coordinator.storage.hints.held_written(list(self.placement.write_replicas), key)
                 body = b"" if record is None else encode_record(record)
                 self.unknowing.append(me)
                 return self.on_answer(me, digest_of(key, body) if body else ABSENT_DIGEST, body)
@@ -247,7 +248,7 @@ class GetOperation(GetTally):
             registers = coordinator.storage.registers
             if key in registers.syncing or registers.doubts(key):
                 return self.on_failed(me)
-        elif coordinator.filling.may_lack_writes(key):
+        elif coordinator.bootstrap.may_lack_writes(key):
             if self.bucket.strict or self._held_back():
                 return self.on_failed(me)
             return self.on_unfilled(me, digest, body)
@@ -419,7 +420,7 @@ class GetOperation(GetTally):
             message = Read(self.id, remaining_ms, version, self.key, full)
         else:
             self.unknowing.append(member)
-            message = HintedRead(self.id, remaining_ms, version, list(placement.homes), self.key, full)
+            message = HintedRead(self.id, remaining_ms, version, list(placement.write_replicas), self.key, full)
         if not coordinator.ports.transport.send(member, message):
             self._act(self.on_failed(member))
 
@@ -586,7 +587,7 @@ class GetOperation(GetTally):
 
     def _synced(self, record: Record, found: Record, digest: int) -> Record:
         """Raises `_Unreadable` with the `digest` of the record that was `found`."""
-        if not record.cells and not found.cells:
+        if not record.elements and not found.elements:
             return sync(record, found)
         try:
             return self.coordinator.storage.pages.synced(self.key, record, found)
@@ -613,7 +614,7 @@ class GetOperation(GetTally):
 
     def _held_back(self) -> bool:
         """Does this node's store, and all that it has read from it, hold an old copy (`missed_collections`)?"""
-        held_back = self.coordinator.filling.held_back
+        held_back = self.coordinator.bootstrap.held_back
         return bool(held_back) and int.from_bytes(self.key[:2], "big") in held_back
 
     def _repair(self, behind: list[int]) -> None:
@@ -629,7 +630,7 @@ class GetOperation(GetTally):
         for member in behind:
             if member != coordinator.ports.number:
                 coordinator.ports.transport.send(member, write)
-            elif not coordinator.fence.reason:
+            elif not coordinator.read_only_mode.reason:
                 try:
                     coordinator.storage.merge(self.key, self.merged, self.bucket, no_waiter, None)
                 except StorageError:  # Pages are missing, or the disk has failed.

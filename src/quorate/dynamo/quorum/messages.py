@@ -11,8 +11,8 @@ from quorate.base.ranges import (
     Body,
     Count,
     Hash,
-    Homes,
     Number,
+    ReplicaNumbers,
     Small,
     StorageKey,
 )
@@ -24,11 +24,11 @@ FLAG_FSYNC: Final = 1
 FLAG_LAST_WRITE_WINS: Final = 2
 FLAG_REPLACES_ALL: Final = 8
 """Of a `Write`: its sibling replaces everything, so a replica that holds anything else reports it."""
-FLAG_CHANGES_CELLS: Final = 16
+FLAG_CHANGES_ELEMENTS: Final = 16
 """Of a `Write`: a replica that knows more than the record returns the record that it held."""
-FLAG_KEEPS_CELLS: Final = 32
-"""With `FLAG_REPLACES_ALL`: cells that the writer has not seen stay. Set by a put with a context in a last-write-wins
-bucket."""
+FLAG_KEEPS_ELEMENTS: Final = 32
+"""With `FLAG_REPLACES_ALL`: elements that the writer has not seen stay. Set by a put with a context in a
+last-write-wins bucket."""
 FLAG_REGISTER: Final = 64
 """Of a `Write`: the bucket has `conflicts=none`, so the record with the greater ballot wins."""
 FLAG_MAJORITY: Final = 128
@@ -53,14 +53,14 @@ class WriteReply(PeerReply, frozen=True, tag=2):
     """It is done, or why it is not."""
 
 
-class Contested(PeerReply, frozen=True, tag=56):
+class Conflict(PeerReply, frozen=True, tag=56):
     """Sent instead of a `WriteReply`: the write is stored, but is not the only version, or has lost by its time."""
 
     others: Context
     """The sender's clock, the latest time of the competing versions, and the operations that ended with them. If
     those include the put's own id, or 0 for a put without one, the put must have no second round."""
     held: Body = b""
-    """The record that the sender held before, if the write changes cells. For a put: the sender's
+    """The record that the sender held before, if the write changes elements. For a put: the sender's
     clock and its trees with sums, if `others` lacks their marks (`node.pages.conflicts`)."""
 
 
@@ -105,6 +105,6 @@ class HintedWrite(PeerRequest, frozen=True, tag=14):
 class HintedRead(PeerRequest, frozen=True, tag=15):
     """Ask a fallback for what it holds of `key` for any home. Answered by a `ReadReply`."""
 
-    homes: Homes
+    write_replicas: ReplicaNumbers
     key: StorageKey
     full: bool

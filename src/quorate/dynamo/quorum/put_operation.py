@@ -19,10 +19,10 @@ from quorate.base.keyspace import split_storage_key
 from quorate.base.limits import BYTES_PER_MS_MIN
 from quorate.dynamo.quorum import second_rounds
 from quorate.dynamo.quorum.messages import (
-    FLAG_CHANGES_CELLS,
-    FLAG_KEEPS_CELLS,
+    FLAG_CHANGES_ELEMENTS,
+    FLAG_KEEPS_ELEMENTS,
     FLAG_REPLACES_ALL,
-    Contested,
+    Conflict,
     HintedWrite,
     Write,
     WriteReply,
@@ -48,7 +48,7 @@ _CHANGED_MEANWHILE: Final = f"{WITHOUT_CONFLICTS}; read the key, and repeat the 
 
 _OK: Final = int(Status.OK)
 _ANSWERED: Final = int(Status.ANSWERED)
-_CONTESTED: Final = int(Status.CONTESTED)
+_CONTESTED: Final = int(Status.CONFLICT)
 _UNCERTAIN: Final = int(Status.UNCERTAIN)
 _STALE_RING: Final = int(Status.STALE_RING)
 _OVERLOADED: Final = int(Status.OVERLOADED)
@@ -62,13 +62,13 @@ class PutOperation(PutTally):
         "again",
         "body",
         "bucket",
-        "cell_coordinator",
         "committed",
         "contested",
         "coordinator",
         "covered",
         "early",
         "edits",
+        "element_coordinator",
         "far_awaited",
         "far_missing",
         "flags",
@@ -96,7 +96,7 @@ class PutOperation(PutTally):
         "witnesses",
     )
 
-    reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply, Contested)
+    reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply, Conflict)
 
     def __init__(
         self,
@@ -130,12 +130,14 @@ class PutOperation(PutTally):
         self.may_be_answered = False  # It may have replied to its client, so no second round must follow.
         self.sent = False  # The record was written here, and has left.
         self.committed: bool | None = None  # Is the local commit as durable as the bucket asks? None: it is under way.
-        self.contested: list[Contested] = []
-        self.on_contested: Callable[[list[Contested]], None] | None = None  # The second round of a write of cells.
-        self.is_raced: Callable[[Contested], bool] | None = None  # After a read: selects the reports that count.
+        self.contested: list[Conflict] = []
+        self.on_contested: Callable[[list[Conflict]], None] | None = None  # The second round of a write of elements.
+        self.is_raced: Callable[[Conflict], bool] | None = None  # After a read: selects the reports that count.
         self.uncertain_copies = 0  # How many of the nodes that hold the record may lack what it was to replace.
         self.witnesses: Witnesses | None = None  # Of a removal: the replicas that must store it.
-        self.cell_coordinator = 0  # Of the cells that this put replaces. The reply waits for it, unless it is slow.
+        self.element_coordinator = (
+            0  # Of the elements that this put replaces. The reply waits for it, unless it is slow.
+        )
         self.waits = False  # W nodes hold the record, and the reply waits for certain replicas or for other regions.
         # Regions that have to confirm it before it is acknowledged, and those of them that get it later.
         self.far_awaited, self.far_missing = len(placement.far) if bucket.every_region else 0, 0
@@ -171,14 +173,14 @@ class PutOperation(PutTally):
             bucket.needed(self.needed, self.placement),
             sides,
             asked,
-            () if self.strict else self.plan.homes_without_fallback,
+            () if self.strict else self.plan.replicas_without_fallback,
         )
 
     def answers_early(self, forwarder: Forwarder, result: PutResult) -> None:
         """Send `result` with the record, if the copies here and at `forwarder` are all that it waits for."""
         is_plain = self.witnesses is None and self.joint is None and not (self.uncertain_copies or self.far_awaited)
         is_stored_first = self.own_home == self.coordinator.ports.number and not self.bucket.synced
-        is_last = self.needed == 2 and forwarder.member in self.plan.direct and not self.cell_coordinator
+        is_last = self.needed == 2 and forwarder.member in self.plan.direct and not self.element_coordinator
         if is_plain and is_stored_first and is_last:
             self.early = (forwarder, result)
 
@@ -199,17 +201,17 @@ class PutOperation(PutTally):
             for member in self.plan.targets:
                 send(member, self.push)
         if self.early is not None and self.early[0].send_early(self.id, self.early[1]):
-            self.may_be_answered, self.cell_coordinator = True, self.early[0].member
+            self.may_be_answered, self.element_coordinator = True, self.early[0].member
         for member in self.plan.direct:
             if not send(member, message):
                 self._lost(member)
         for member, home in planned:
             self._send_hinted(member, home)
-        for home in self.plan.homes_without_fallback:
+        for home in self.plan.replicas_without_fallback:
             self._keep(home)
         if self.placement.far:
             done = self._on_region if self.bucket.every_region else None
-            coordinator.far_copies.send(self.key, self.body, self.bucket.flags, self.placement, done, self.push)
+            coordinator.cross_region.send(self.key, self.body, self.bucket.flags, self.placement, done, self.push)
 
     def _on_region(self, stored: bool) -> None:
         """Another region has the record; or it gets it later, and this put cannot say that each has it."""
@@ -254,13 +256,13 @@ class PutOperation(PutTally):
             self.covered.append(home)
         return self.on_acknowledged(member)
 
-    def on_reply(self, member: int, message: WriteReply | Contested) -> None:
+    def on_reply(self, member: int, message: WriteReply | Conflict) -> None:
         self.outcomes.answered(member)
         if member not in self.awaited:
             return  # It has answered already, or was not asked.
         status = message.status if self.early is None else self._of_forwarder(self.early[0], member, message.status)
         status = status if status == _OK else self._after_read(status, message)
-        if status != _OK and isinstance(message, Contested) and message.held:
+        if status != _OK and isinstance(message, Conflict) and message.held:
             if self.on_contested is None:
                 # The reply counts now. Otherwise a fallback could take its place, and leave the collection standing.
                 second_rounds.prefetch(self.coordinator, self.key, member, message)
@@ -272,7 +274,7 @@ class PutOperation(PutTally):
             self._act_on(self._held_by(member, self._home_of(member)))
             return
         if status in (_CONTESTED, _UNCERTAIN):
-            if isinstance(message, Contested):
+            if isinstance(message, Conflict):
                 self.contested.append(message)
             self.uncertain_copies += status == _UNCERTAIN
             self._act_on(self._held_by(member, self._home_of(member)))
@@ -290,11 +292,11 @@ class PutOperation(PutTally):
             return
         self._lost(member)
 
-    def _after_read(self, status: int, message: WriteReply | Contested) -> int:
+    def _after_read(self, status: int, message: WriteReply | Conflict) -> int:
         """What a reply counts as. If the write has followed a read, only a racing put contests it."""
         if self.is_raced is None or status not in (_CONTESTED, _UNCERTAIN):
             return status
-        return _CONTESTED if isinstance(message, Contested) and self.is_raced(message) else _OK
+        return _CONTESTED if isinstance(message, Conflict) and self.is_raced(message) else _OK
 
     def _of_forwarder(self, forwarder: Forwarder, member: int, status: int) -> int:
         """Note whether it has used its early result. Returns what its reply counts as."""
@@ -318,8 +320,8 @@ class PutOperation(PutTally):
 
     def on_silent(self, member: int) -> None:
         """A write is not sent anywhere else for that: the rest of W is on its way, and the replica may return soon."""
-        if member == self.cell_coordinator:
-            self.cell_coordinator = 0
+        if member == self.element_coordinator:
+            self.element_coordinator = 0
         if self.waits:
             self._act_on(WAIT)
 
@@ -332,16 +334,16 @@ class PutOperation(PutTally):
         self.outcomes.report_timeouts(slow, now_ms)
         if waited_ms < self.timeout_ms:
             for member in slow:
-                if member in self.placement.homes and not self.decided:
+                if member in self.placement.write_replicas and not self.decided:
                     self._ask_fallback(member, paid=False)
             coordinator.peers.requests.remind(self.id, self.timeout_ms - waited_ms)
-            if self.cell_coordinator:
-                self.on_silent(self.cell_coordinator)
+            if self.element_coordinator:
+                self.on_silent(self.element_coordinator)
             return
         for member in slow:
             self.uncovered.append(self._home_of(member))
         if not self.sent:
-            self.uncovered += self.plan.homes_without_fallback
+            self.uncovered += self.plan.replicas_without_fallback
         verdict = self.on_deadline()
         self.awaited.clear()
         self._act_on(verdict, slow)
@@ -392,7 +394,7 @@ class PutOperation(PutTally):
         if verdict == SUCCEED or self.waits:
             unseen = self.witnesses is not None and not self.witnesses.suffice()
             self.waits = (unseen or self.uncertain_copies > 0) and self._others_know(even_suspected=unseen)
-            if self.cell_coordinator and self.cell_coordinator in self.awaited:
+            if self.element_coordinator and self.element_coordinator in self.awaited:
                 self.waits = True
             if self.waits:
                 return
@@ -417,9 +419,9 @@ class PutOperation(PutTally):
 
         A removal that lacks witnesses also waits for slow replicas: without them, its outcome is unknown.
         """
-        coordinator, homes = self.coordinator, self.placement.homes
+        coordinator, write_replicas = self.coordinator, self.placement.write_replicas
         return any(
-            member in homes
+            member in write_replicas
             and member != coordinator.ports.number
             and (even_suspected or coordinator.peers.usable(member))
             for member in self.awaited
@@ -437,7 +439,7 @@ class PutOperation(PutTally):
         if not self.uncertain_copies or not self.strict:
             return True
         known = self.acknowledged - self.uncertain_copies
-        return not self.placement.sides and known > len(self.placement.homes) - self.needed
+        return not self.placement.sides and known > len(self.placement.write_replicas) - self.needed
 
     def _stored(self) -> Failure:
         text = "the write is stored; only nodes that are out of reach know whether it has replaced what was there"
@@ -503,7 +505,7 @@ class PutOperation(PutTally):
             self.reply,
             own_home,
         )
-        again.flags |= self.flags & (FLAG_REPLACES_ALL | FLAG_KEEPS_CELLS | FLAG_CHANGES_CELLS)
+        again.flags |= self.flags & (FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS | FLAG_CHANGES_ELEMENTS)
         again.uncertain_copies, again.may_be_answered = self.uncertain_copies, self.may_be_answered
         if self.witnesses is not None:
             again.witnesses = Witnesses(coordinator, placement, self.key, self.witnesses.needed)
@@ -540,7 +542,7 @@ class PutOperation(PutTally):
         coordinator.load.in_flight_bytes -= len(self.body)
         if self.uncovered:
             for home in dict.fromkeys(self.uncovered):
-                if home in self.placement.homes:
+                if home in self.placement.write_replicas:
                     self._keep(home)
         self.body = b""
 
@@ -549,7 +551,7 @@ class PutOperation(PutTally):
         coordinator = self.coordinator
         if home == coordinator.ports.number:
             return
-        if coordinator.fence.reason:
+        if coordinator.read_only_mode.reason:
             coordinator.ports.count("hints_lost")
             return
         try:

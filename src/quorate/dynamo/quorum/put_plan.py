@@ -25,13 +25,13 @@ class PutPlan:
     The plan of a healthy partition is one object for all its puts: not to be changed.
     """
 
-    __slots__ = ("copies", "direct", "hinted", "homes_without_fallback", "targets", "unusable")
+    __slots__ = ("copies", "direct", "hinted", "replicas_without_fallback", "targets", "unusable")
 
     def __init__(
         self,
         direct: tuple[int, ...],
         hinted: dict[int, int],
-        homes_without_fallback: list[int],
+        replicas_without_fallback: list[int],
         unusable: list[int],
         copies: tuple[int, ...],
     ) -> None:
@@ -39,7 +39,7 @@ class PutPlan:
         self.targets = (*direct, *hinted)
         self.hinted = hinted
         """Fallback → home."""
-        self.homes_without_fallback = homes_without_fallback
+        self.replicas_without_fallback = replicas_without_fallback
         self.unusable = unusable
         self.copies = copies
 
@@ -56,7 +56,7 @@ def plan_put(peers: Peers, placement: Placement, strict: bool) -> PutPlan:
         return _plan(peers, placement, strict, (peers.own_number,))
     healthy: PutPlan | None = placement.healthy_plan
     if healthy is None:
-        others = placement.other_homes
+        others = placement.other_write_replicas
         copies = _copies(placement, [peers.own_number, *others], ())
         healthy = placement.healthy_plan = PutPlan(others, {}, [], [], copies)
     return healthy
@@ -74,7 +74,7 @@ def plan_record(peers: Peers, placement: Placement, strict: bool, kept: bool) ->
 
 def _plan(peers: Peers, placement: Placement, strict: bool, own: tuple[int, ...], as_fallback: bool = False) -> PutPlan:
     """`own`: the home that this node's own copy is for, if it is one. `as_fallback`: it is for one out of reach."""
-    others = placement.other_homes
+    others = placement.other_write_replicas
     connected = peers.connected
     direct = tuple(member for member in others if peers.usable(member))
     unusable = [member for member in others if member not in direct]
@@ -84,33 +84,33 @@ def _plan(peers: Peers, placement: Placement, strict: bool, own: tuple[int, ...]
         out_of_reach = [member for member in others if member not in direct]
         return PutPlan(direct, {}, out_of_reach, unusable, _copies(placement, [*own, *direct], ()))
     hinted: dict[int, int] = {}
-    homes_without_fallback: list[int] = []
-    homes = unusable.copy()
+    replicas_without_fallback: list[int] = []
+    write_replicas = unusable.copy()
     if as_fallback:
-        homes_without_fallback.append(homes.pop(0) if homes else placement.replicas[0])
-        own = (homes_without_fallback[0],)
+        replicas_without_fallback.append(write_replicas.pop(0) if write_replicas else placement.replicas[0])
+        own = (replicas_without_fallback[0],)
     fallbacks = [member for member in placement.fallbacks if member != peers.own_number and peers.usable(member)]
-    for home in homes:
+    for home in write_replicas:
         if fallbacks:
             hinted[fallbacks.pop(0)] = home
         elif connected(home):
             direct = (*direct, home)
         else:
-            homes_without_fallback.append(home)
-    gone = homes_without_fallback[1:] if as_fallback else homes_without_fallback
+            replicas_without_fallback.append(home)
+    gone = replicas_without_fallback[1:] if as_fallback else replicas_without_fallback
     copies = _copies(placement, [*own, *direct, *hinted.values()], gone)
-    return PutPlan(direct, hinted, homes_without_fallback, unusable, copies)
+    return PutPlan(direct, hinted, replicas_without_fallback, unusable, copies)
 
 
-def _copies(placement: Placement, homes: list[int], gone: Sequence[int]) -> tuple[int, ...]:
-    """How many copies each side would count at least, if one node held the record for each of `homes`; a side borrows
-    for homes that are `gone` (see `dynamo.quorum.put_tally`)."""
+def _copies(placement: Placement, write_replicas: list[int], gone: Sequence[int]) -> tuple[int, ...]:
+    """How many copies each side would count at least, if one node held the record for each of `write_replicas`; a side
+    borrows for homes that are `gone` (see `dynamo.quorum.put_tally`)."""
     if not placement.sides:
-        return (len(homes),)
+        return (len(write_replicas),)
     counts = []
     for side in placement.sides:
-        own = sum(home in side for home in homes)
-        counts.append(own + min(len(homes) - own, sum(home in side for home in gone)))
+        own = sum(home in side for home in write_replicas)
+        counts.append(own + min(len(write_replicas) - own, sum(home in side for home in gone)))
     return tuple(counts)
 
 

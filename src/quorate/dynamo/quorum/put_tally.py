@@ -153,11 +153,11 @@ class JointPutTally:
         self.decided = True
         return SUCCEED
 
-    def _makes(self, index: int, homes: Iterable[int]) -> bool:
-        """Would this side have W if nodes acknowledged for `homes` as well?"""
+    def _makes(self, index: int, write_replicas: Iterable[int]) -> bool:
+        """Would this side have W if nodes acknowledged for `write_replicas` as well?"""
         side = self.sides[index]
         counting, other = self.acknowledged[index], self.elsewhere[index]
-        for home in homes:
+        for home in write_replicas:
             counting += home in side
             other += home not in side and home != 0
         return counting + min(self.borrowed[index], other) >= self.needed[index]

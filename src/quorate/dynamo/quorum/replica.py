@@ -14,17 +14,17 @@ import msgspec
 
 from quorate.base.errors import DamagedRecord, Overloaded, PeerError, StorageError
 from quorate.base.keyspace import ALL_BUCKETS, is_storage_key, listed_key, prefix_end, split_storage_key, storage_key
-from quorate.base.limits import CELLS_BYTES_MAX, IN_FLIGHT_REQUESTS_MAX, LISTED_BYTES_MAX, LISTED_RECORDS_MAX
+from quorate.base.limits import ELEMENTS_BYTES_MAX, IN_FLIGHT_REQUESTS_MAX, LISTED_BYTES_MAX, LISTED_RECORDS_MAX
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.quorum.messages import (
-    FLAG_CHANGES_CELLS,
+    FLAG_CHANGES_ELEMENTS,
     FLAG_FSYNC,
     FLAG_LAST_WRITE_WINS,
     FLAG_REGISTER,
     FLAG_REPLACES_ALL,
-    Contested,
+    Conflict,
     ForwardReply,
     HintedRead,
     HintedWrite,
@@ -34,7 +34,7 @@ from quorate.dynamo.quorum.messages import (
     WriteReply,
 )
 from quorate.dynamo.quorum.second_round import Told, told
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
@@ -49,7 +49,7 @@ from quorate.node.crdt.edits import edited
 from quorate.node.crdt.messages import EarlyResult, PartialWrite
 from quorate.node.expiry.key_epochs import lives
 from quorate.node.listing.messages import UNKNOWN_DIGEST, Scan, ScannedKey, ScannedPartition, ScanPosition, ScanReply
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.pages.conflicts import Contest, contest_if_paged
 from quorate.node.pages.layout import paged_bytes
 from quorate.node.pages.messages import PagesPush
@@ -60,7 +60,7 @@ from quorate.storage.envelope import digest_of, unpack
 
 _OK: Final = int(Status.OK)
 _ANSWERED: Final = int(Status.ANSWERED)
-_CONTESTED: Final = int(Status.CONTESTED)
+_CONTESTED: Final = int(Status.CONFLICT)
 _UNCERTAIN: Final = int(Status.UNCERTAIN)
 _ABSENT: Final = int(Status.ABSENT)
 _STALE_RING: Final = int(Status.STALE_RING)
@@ -92,18 +92,18 @@ class Replica:
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
-        rings: RingKeeper,
+        rings: CurrentRing,
         storage: Storage,
-        filling: Filling,
+        bootstrap: Bootstrap,
         is_usable: Callable[[int], bool],
     ) -> None:
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._rings = rings
         self._view = view
         self._storage = storage
-        self._filling = filling
+        self._bootstrap = bootstrap
         self._contests = Contests(ports, storage.pages)
         self._is_usable = is_usable
         self._partitions = view.ring.partitions
@@ -118,14 +118,14 @@ class Replica:
         self._on_contested: CommitCallback = self._contested
 
     def _refuses_writes(self) -> bool:
-        return bool(self._fence.reason) or not self._view.serves
+        return bool(self._read_only_mode.reason) or not self._view.serves
 
     def on_write(self, member: int, message: Write, age_ms: float) -> None:
         self._write(member, message, age_ms, False)
 
     def on_pages_push(self, member: int, message: PagesPush, age_ms: float) -> None:
         try:
-            if not self._fence.reason:
+            if not self._read_only_mode.reason:
                 self._storage.pages.take(message)
         except StorageError:
             self._count("records_not_repaired")  # The record that follows finds its pages missing.
@@ -180,7 +180,7 @@ class Replica:
             if self._rings.admits(member, message, age_ms) is False:
                 self._send(member, WriteReply(number, _STALE_RING))
             return
-        if self._fence.reason or not self._view.serves:
+        if self._read_only_mode.reason or not self._view.serves:
             self._send(member, WriteReply(number, _FENCED))
             return
         synced = bool(flags & FLAG_FSYNC)
@@ -189,14 +189,14 @@ class Replica:
             return
         if not is_storage_key(key, self._partitions):
             raise PeerError(f"a peer sent a record under {key!r}, which is no key")
-        if self._view.has_bucket_generations and self._view.discards(key):
+        if self._view.has_bucket_epochs and self._view.discards(key):
             self._committed((member, number), True)
             return
         committed = self._answering(member, number, key, previous_digest) if self._early else self._on_committed
         contested: CommitCallback | None = None
-        if flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_CELLS):
+        if flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS):
             contested = self._on_contested
-            if self._filling.may_lack_writes(key):
+            if self._bootstrap.may_lack_writes(key):
                 committed, contested = self._stored_uncertain, self._contested_uncertain
         try:
             if flags & FLAG_REGISTER:
@@ -238,7 +238,7 @@ class Replica:
         if isinstance(found, Status):
             self._send(member, WriteReply(number, found))
         else:
-            self._send(member, Contested(number, status, found[0], found[1]))
+            self._send(member, Conflict(number, status, found[0], found[1]))
 
     def _stored_uncertain(self, origin: tuple[int, int], durable: bool) -> None:
         """The write is stored. What it was to replace may be missing here, so that others have to tell."""
@@ -263,15 +263,15 @@ class Replica:
         callback: Callable[[Any, bool], None] = self._committed
         argument: Any = (member, message.id)
         placement = self._view.placement_of(message.key)
-        homes = placement.homes
-        if message.home not in placement.keepers:
+        write_replicas = placement.write_replicas
+        if message.home not in placement.all_replicas:
             raise PeerError(f"a peer sent a hint for member {message.home}, which does not keep its key")
         try:
             record = record_of_peer(message.body)
-            if record.cells and self._awaits_pages(member, message, age_ms, record):
+            if record.elements and self._awaits_pages(member, message, age_ms, record):
                 return
-            if message.flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_CELLS):
-                others = self._hinted_beside(homes, message.key, record, message.flags)
+            if message.flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS):
+                others = self._hinted_beside(write_replicas, message.key, record, message.flags)
                 if others is not None:
                     callback, argument = self._contested, (argument, others)
             self._storage.hints.keep(message.home, message.key, message.body, message.flags, 0, callback, argument)
@@ -287,14 +287,16 @@ class Replica:
             return False
         reached = sum([self._is_usable(one) for one in self._view.placement_of(message.key).replicas])
         is_needed = reached < self._view.bucket_of(message.key).w
-        if paged_bytes(record) > (self._storage.hints.bytes_max if is_needed else CELLS_BYTES_MAX):
+        if paged_bytes(record) > (self._storage.hints.bytes_max if is_needed else ELEMENTS_BYTES_MAX):
             raise Overloaded("the collection is too large for a hint at a fallback", 1_000)
         self._storage.pages.defer(member, message, age_ms, missing)
         return True
 
-    def _hinted_beside(self, homes: tuple[int, ...], key: bytes, record: Record, flags: int) -> Told | Contest | None:
-        """What this node keeps for any of the key's `homes` beside the write that made `record`."""
-        held = self._storage.hints.held(homes, key)[0]
+    def _hinted_beside(
+        self, write_replicas: tuple[int, ...], key: bytes, record: Record, flags: int
+    ) -> Told | Contest | None:
+        """What this node keeps for any of the key's `write_replicas` beside the write that made `record`."""
+        held = self._storage.hints.held(write_replicas, key)[0]
         if held is None:
             return None
         merged = self._storage.pages.synced(key, held, record)
@@ -315,7 +317,7 @@ class Replica:
                 self._send(member, ReadReply(message.id, Status.STALE_RING))
             return
         try:
-            record = self._storage.hints.held_written(message.homes, message.key)
+            record = self._storage.hints.held_written(message.write_replicas, message.key)
         except StorageError:
             self._send(member, ReadReply(message.id, Status.FENCED))
             return
@@ -340,7 +342,7 @@ class Replica:
             self._send(member, ReadReply(number, Status.NOT_READY))
             return
         found, absent = _OK, _ABSENT
-        if self._filling.may_lack_writes(key):
+        if self._bootstrap.may_lack_writes(key):
             found = absent = _NOT_READY  # With what there is: the coordinator decides whether it counts.
         if self._view.has_registers and self._doubts(key):
             self._send(member, ReadReply(number, _NOT_READY))
@@ -400,10 +402,10 @@ class Replica:
             end = min(end, listed_key(position.partition, bucket, position.end))
         keys: list[ScannedKey] = []
         dead: ScannedKey | None = None
-        mixed = bucket == ALL_BUCKETS and self._view.has_bucket_generations
+        mixed = bucket == ALL_BUCKETS and self._view.has_bucket_epochs
         records = self._engine.scan(Space.DATA, begin, end, message.reverse)
         if mixed:
-            records = live_records(self._engine, self._view.bucket_generations, begin, end, message.reverse)
+            records = live_records(self._engine, self._view.bucket_epochs, begin, end, message.reverse)
         for stored_key, stored in records:
             if budget.spent():
                 if dead is not None:
@@ -415,7 +417,7 @@ class Replica:
                 continue  # An earlier release has stored it, and no peer takes it for a key.
             found = self._look_at(bucket, stored_key, stored, now_ms)
             is_register = self._view.has_registers and self._view.bucket_of(stored_key).serialised
-            if mixed and not self._view.bucket_generations.is_live(split_storage_key(stored_key)[1]):
+            if mixed and not self._view.bucket_epochs.is_live(split_storage_key(stored_key)[1]):
                 dead = ScannedKey(found.key, found.digest, False)
                 continue
             if is_register and not self._is_vote(stored_key):
@@ -472,7 +474,8 @@ class Replica:
             return
         scheme = max([view.scheme for view in self._view.listed(message.bucket)])
         if any(
-            self._filling.may_lack_keys(position.partition, scheme) or self.abstains(position.partition, message.bucket)
+            self._bootstrap.may_lack_keys(position.partition, scheme)
+            or self.abstains(position.partition, message.bucket)
             for position in message.positions
         ):
             self._send(member, ScanReply(message.id, Status.NOT_READY, []))

@@ -15,7 +15,7 @@ from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.dotted_version_vectors import (
     own_expiry_ms,
 )
-from quorate.dynamo.versions.record import BY_BUCKET, LIFETIME_CHANGED, VALUE, Cells, Context, Sibling
+from quorate.dynamo.versions.record import BY_BUCKET, EXPIRY_CHANGED, VALUE, Context, Elements, Sibling
 from quorate.dynamo.versions.record_types import CONTEXT_MARKS_MAX, Mark, Paged, Step
 from quorate.node.crdt.changes import ALWAYS, IF_UNCHANGED, Changes, Outcomes
 
@@ -49,7 +49,7 @@ class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """How many earlier attempts may have been done."""
 
 
-class Taker(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class OriginNode(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Identifies a pop or GETDEL at the node that its client has asked (`node.leases.origin_nodes`)."""
 
     member: Number
@@ -78,7 +78,7 @@ class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     repeated: bool = False
     """An earlier attempt at `operation` may have been stored somewhere."""
     changes: Changes = ()
-    """If there are any, the put changes these cells (`node.crdt.changes`), and has no value and no operation."""
+    """If there are any, the put changes these elements (`node.crdt.changes`), and has no value and no operation."""
     condition: Annotated[int, Meta(ge=ALWAYS, le=IF_UNCHANGED)] = ALWAYS
     """`IF_ABSENT`, `IF_PRESENT`, or `IF_UNCHANGED` since the `context`. Only in a `conflicts=none` bucket."""
     expiry_ms: Count = 0
@@ -92,7 +92,7 @@ class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
         if ttl_ms > 0:
             return VALUE, now_ms + ttl_ms
         if not ttl_ms:
-            return LIFETIME_CHANGED, 0
+            return EXPIRY_CHANGED, 0
         return BY_BUCKET, (now_ms + bucket_ttl_ms if bucket_ttl_ms else 0)
 
     age_ms: Annotated[int, Meta(ge=FIRST_ATTEMPT, le=2 * AGE_MAX_MS)] = AGE_UNKNOWN
@@ -101,10 +101,10 @@ class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Set by the node that forwards it."""
     step: Step | None = None
     """It belongs to a transaction (`node.transactions.protocol`)."""
-    keeps_lifetime: bool = False
+    keeps_expiry: bool = False
     """With a context: the lifetime is the one that was read, and concurrent changes of it apply
     (`node.expiry.kept_expiry`)."""
-    taker: Taker | None = None
+    origin_node: OriginNode | None = None
     """It must learn what the request takes before that is stored."""
     is_local: bool = False
     """It puts back a pop's elements. In an always-writable bucket this node makes their versions, so that a failure of
@@ -117,7 +117,7 @@ class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
 class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A typed value: `node.crdt.elements` reads it."""
 
-    cells: Cells
+    elements: Elements
     """Live ones, all of one type; there is at least one."""
     expiry_ms: Count = 0
     """Unix milliseconds; 0: never."""
@@ -126,14 +126,15 @@ class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
     kind: Count = VALUE
     """As a sibling's: it tells where the lifetime comes from."""
     hidden_before: Count = 0
-    """If it is paged: cells from before this HLC time have expired."""
+    """If it is paged: elements from before this HLC time have expired."""
     marks: Annotated[tuple[Mark, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
     """If it is paged: what readers subtract from its sums (`node.crdt.sums`)."""
 
     @property
     def is_paged(self) -> bool:
-        """Then its only cell stands for pages, and tells only the type. `data.types.cells.look` reads the members."""
-        return type(self.cells[0].value) is Paged
+        """Then its only element stands for pages, and tells only the type. `data.types.elements.look` reads the
+        members."""
+        return type(self.elements[0].value) is Paged
 
 
 class GetResult(msgspec.Struct, array_like=True, frozen=True, tag=1, gc=False):
@@ -165,7 +166,7 @@ class PutResult(msgspec.Struct, array_like=True, frozen=True, tag=2, gc=False):
     siblings: Count
     """How many siblings, tombstones included, the coordinator holds now; more than 1: a conflict exists."""
     outcomes: Outcomes = ()
-    """What became of each change of a cell."""
+    """What became of each change of an element."""
     done: bool = True
     """False: the request's condition is not met, and nothing was changed."""
     before: GetResult | None = None

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from quorate.base.errors import PeerError
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.messages import Contested
+from quorate.dynamo.quorum.messages import Conflict
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.versions.dotted_version_vectors import join_contexts
 from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record, record_of_peer
@@ -29,15 +29,15 @@ _TOO_LATE: Final = "the write is stored, and there was no time left to replace w
 _NOT_FETCHED: Final = "the write is stored, and the collection that it replaces could not be fetched from the replicas"
 
 
-def prefetch(coordinator: Coordinator, key: bytes, member: int, message: Contested) -> None:
+def prefetch(coordinator: Coordinator, key: bytes, member: int, message: Conflict) -> None:
     """Begin to fetch the trees in `message`. Its sender may be a fallback, which `begin` would not ask.
 
     Raises `PeerError`.
     """
     copy = record_of_peer(message.held)
-    if not copy.cells or not all(isinstance(cell.value, Paged) for cell in copy.cells):
+    if not copy.elements or not all(isinstance(element.value, Paged) for element in copy.elements):
         raise PeerError("a peer contested a put with a record that has more than trees")
-    coordinator.storage.pages.fetch(key, roots_of(copy.cells), member, lambda fetched: None)
+    coordinator.storage.pages.fetch(key, roots_of(copy.elements), member, lambda fetched: None)
 
 
 def joined(sent: Record, reports: list[Context]) -> Context:
@@ -52,7 +52,7 @@ def begin(
     coordinator: Coordinator,
     key: bytes,
     body: bytes,
-    contested: list[Contested],
+    contested: list[Conflict],
     w: int,
     left_ms: int,
     strict: bool,

@@ -15,16 +15,16 @@ from collections.abc import Callable, Collection, Iterator
 from typing import Any, Final
 
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.repair.damage import Damage
 from quorate.dynamo.repair.exchange import Exchange, ExchangeFigures, PartitionFigures
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
 from quorate.net.waits import Wait, pause, run
-from quorate.node.membership.plans.bootstrap import PlanFilling
+from quorate.node.membership.plans.bootstrap import PlanBootstrap
 
 log = logging.getLogger(__name__)
 
@@ -62,24 +62,24 @@ class AntiEntropy:
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
         peers: Peers,
         load: Load,
         storage: Storage,
-        filling: Filling,
-        plan_filling: PlanFilling,
+        bootstrap: Bootstrap,
+        plan_bootstrap: PlanBootstrap,
         delivers_to: Callable[[int], bool],
     ) -> None:
         """`delivers_to(peer)`: hints are on their way there, which bring most of what it lacks, and for less."""
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._peers = peers
         self._load = load
         self._storage = storage
-        self._filling = filling
-        self._plan_filling = plan_filling
+        self._bootstrap = bootstrap
+        self._plan_bootstrap = plan_bootstrap
         self._delivers_to = delivers_to
         self._damage = Damage(ports, view, storage)
         self._exchange: Exchange | None = None
@@ -91,7 +91,7 @@ class AntiEntropy:
         """Peer → the number of its last exchange; absent: none since it connected."""
         self._history: dict[int, dict[int, PartitionHistory]] = {}
         self._last: ExchangeFigures | None = None
-        filling.wake = self._hurry
+        bootstrap.wake = self._hurry
 
     def start(self) -> None:
         """Begin the round. With an interval of 0 there is none, once this node is filled: only `repair` compares."""
@@ -149,8 +149,8 @@ class AntiEntropy:
             self._exchange = None
         for found in figures.gone_through:
             self._filled_with(peer, found, exchange)
-        if self._filling.partitions:
-            self._filling.on_exchanged(peer, in_vain=bool(figures.ended_because) and not figures.compared)
+        if self._bootstrap.partitions:
+            self._bootstrap.on_exchanged(peer, in_vain=bool(figures.ended_because) and not figures.compared)
         self._last = figures
         self._ports.count("exchanges")
         self._ports.count("partitions_compared", figures.compared)
@@ -181,8 +181,8 @@ class AntiEntropy:
     def _filled_with(self, peer: int, found: PartitionFigures, exchange: Exchange) -> None:
         """What this node holds of a placement is what `peer` held. It counts only by the ring that both go by now."""
         if exchange.ring_version == self._view.version:
-            self._filling.on_compared(peer, found.partition, found.n, found.whole)
-            self._plan_filling.on_compared(peer, found.partition, found.n, found.whole)
+            self._bootstrap.on_compared(peer, found.partition, found.n, found.whole)
+            self._plan_bootstrap.on_compared(peer, found.partition, found.n, found.whole)
 
     def on_ring(self) -> None:
         """This node goes by a newer ring: it may have others to compare with, and may be new somewhere."""
@@ -195,7 +195,7 @@ class AntiEntropy:
 
     def _urgent(self) -> bool:
         """Can this node be filled from somebody now? Then there is no time to lose."""
-        return self._filling.urgent or self._plan_filling.urgent
+        return self._bootstrap.urgent or self._plan_bootstrap.urgent
 
     def report(self) -> dict[str, Any]:
         """For people: how much was compared how long ago, and each partition by itself."""
@@ -261,17 +261,17 @@ class AntiEntropy:
         """One with `peer`, for `exchange_with`; the arguments are those of `Exchange`."""
         return Exchange(
             ports=self._ports,
-            fence=self._fence,
+            read_only_mode=self._read_only_mode,
             view=self._view,
             peers=self._peers,
             load=self._load,
             storage=self._storage,
-            filling=self._filling,
+            bootstrap=self._bootstrap,
             peer=peer,
             on_compared=on_compared,
             bucket=bucket,
             wanted=wanted,
-            planned=lambda n, partition: (n, partition) in self._plan_filling.waiting,
+            planned=lambda n, partition: (n, partition) in self._plan_bootstrap.waiting,
             periodic=periodic,
         )
 
@@ -285,8 +285,8 @@ class AntiEntropy:
 
     def _begin_if_due(self) -> None:
         now_ms = self._ports.clock.monotonic_ms()
-        due = self._ports.options.anti_entropy_interval_ms > 0 or bool(self._filling.partitions) or self._urgent()
-        idle = self._exchange is None and not self._held and not self._fence.reason
+        due = self._ports.options.anti_entropy_interval_ms > 0 or bool(self._bootstrap.partitions) or self._urgent()
+        idle = self._exchange is None and not self._held and not self._read_only_mode.reason
         if due and idle and now_ms >= self._due_ms:
             peers = self._partners()
             if not peers:
@@ -298,9 +298,9 @@ class AntiEntropy:
 
     def _awaited(self, peers: list[int]) -> Iterator[tuple[int, dict[tuple[int, int], bool] | None]]:
         """(peer, what a plan waits for that it has): then nothing else is compared with it."""
-        if self._plan_filling.urgent and not self._filling.partitions:
+        if self._plan_bootstrap.urgent and not self._bootstrap.partitions:
             for peer in peers:
-                wanted = self._plan_filling.wanted_of(peer)
+                wanted = self._plan_bootstrap.wanted_of(peer)
                 if wanted:
                     yield peer, wanted
 

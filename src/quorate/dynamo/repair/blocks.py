@@ -40,7 +40,7 @@ class BlockMerge:
         self.unreadable = 0
         """Records that no later attempt can store."""
         self.not_new: list[int] = []
-        """The places of the records whose keys existed here, or belong to a dropped bucket generation."""
+        """The places of the records whose keys existed here, or belong to a dropped bucket epoch."""
 
     async def run(self, step: Callable[[], Awaitable[None]]) -> None:
         """`await step()` precedes each piece of work, and may raise to end it."""
@@ -80,7 +80,7 @@ class BlockMerge:
                 record = record_of_peer(body) if is_plain else None
             except PeerError:
                 record = None  # The merge reports it.
-            if record is None or record.cells:
+            if record is None or record.elements:
                 others.append(place)
                 continue
             note(key, {}, record)

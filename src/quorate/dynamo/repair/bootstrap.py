@@ -54,7 +54,7 @@ from quorate.storage.documents import opened, sealed
 
 log = logging.getLogger(__name__)
 
-FILLING_KEY = b"filling"
+BOOTSTRAP_KEY = b"filling"
 SUSPECT_KEY = b"suspect"
 PATIENCE_MS = 5_000.0
 """For replicas that connect later than others when a suspect copy is looked at: all do at start-up."""
@@ -66,7 +66,7 @@ TOLD_INTERVAL_MS = 50.0
 """Between two looks whether this node serves by now (`incarnations`)."""
 
 
-class Filling:
+class Bootstrap:
     """`partitions` and `owing` are empty in a healthy node: that is all that the hot path looks at."""
 
     def __init__(self, ports: Ports, view: ClusterView, peers: Peers, storage: Storage) -> None:
@@ -109,7 +109,7 @@ class Filling:
         """
         engine = self._ports.engine
         compares = self._ports.options.anti_entropy_interval_ms > 0
-        noted = engine.get(Space.META, FILLING_KEY)
+        noted = engine.get(Space.META, BOOTSTRAP_KEY)
         incomplete = engine.report.fresh or engine.report.witness == Witness.DISAGREES
         if incomplete and compares:
             noted = ALL
@@ -144,7 +144,7 @@ class Filling:
             lost = [partition for partition in self.partitions if partition not in self._suspect]
             every = len(lost) == self._view.ring.partitions
             noted = ALL if every else sealed(msgspec.msgpack.encode(lost))
-            self._ports.engine.write([(Space.META, FILLING_KEY, noted)])
+            self._ports.engine.write([(Space.META, BOOTSTRAP_KEY, noted)])
             self.wake()
 
     def release(self, partition: int) -> None:
@@ -324,6 +324,6 @@ class Filling:
 
     def _finished(self) -> None:
         try:
-            self._ports.engine.write([(Space.META, FILLING_KEY, None), (Space.META, SUSPECT_KEY, None)])
+            self._ports.engine.write([(Space.META, BOOTSTRAP_KEY, None), (Space.META, SUSPECT_KEY, None)])
         except StorageError as error:
             log.error("it could not be noted that this store is whole: %s", error)  # It will be compared once more.

@@ -41,12 +41,12 @@ from quorate.base.limits import (
     EXCHANGE_WRITES_IN_FLIGHT_MAX,
 )
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.repair.blocks import BlockMerge
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.repair.leaf_scan import LeafScan
 from quorate.dynamo.repair.merkle import HashTree, children, widths
 from quorate.dynamo.repair.messages import (
@@ -168,12 +168,12 @@ class Exchange:
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
         peers: Peers,
         load: Load,
         storage: Storage,
-        filling: Filling,
+        bootstrap: Bootstrap,
         peer: int,
         on_compared: Callable[[int, PartitionFigures], None],
         bucket: bytes = b"",
@@ -185,12 +185,12 @@ class Exchange:
         nothing but these (scheme, partition). `planned(scheme, partition)`: a plan waits until it is filled.
         `periodic`: leave out what the peer is being filled with. It fetches that itself, as a transfer."""
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._load = load
         self._peers = peers
         self._storage = storage
-        self._filling = filling
+        self._bootstrap = bootstrap
         self._peer = peer
         self._bucket = bucket
         self._wanted = wanted
@@ -228,7 +228,7 @@ class Exchange:
             for partition, placement in enumerate(self._view.placements_of(n))
             if placement.stores
             and self._peer in placement.partners
-            and partition not in self._filling.held_back
+            and partition not in self._bootstrap.held_back
             and (self._wanted is None or (n, partition) in self._wanted)
         ]
 
@@ -252,7 +252,7 @@ class Exchange:
             raise next((error for error in errors if isinstance(error, _ExchangeGivenUp)), errors[0])
 
     def _fills(self, n: int, partition: int) -> bool:
-        return partition in self._filling.partitions or self._planned(n, partition)
+        return partition in self._bootstrap.partitions or self._planned(n, partition)
 
     def _is_nearly_empty(self, n: int, partition: int) -> bool:
         """True if it is being filled, and has so few records that listing them all is the cheapest comparison."""
@@ -317,7 +317,7 @@ class Exchange:
             leaves = list(range(self._leaf_count)) if is_empty else await self._differing_leaves(found)
         after, limit = b"", b""
         if self._bucket:
-            after, limit = bounds_of_bucket(found.partition, self._view.bucket_generations.live(self._bucket))
+            after, limit = bounds_of_bucket(found.partition, self._view.bucket_epochs.live(self._bucket))
         keys_max = EXCHANGE_KEYS_MAX
         while leaves or every_leaf:
             after, used = await self._reconcile(found, leaves, after, limit, keys_max)
@@ -482,11 +482,11 @@ class Exchange:
     def _check_still_on(self) -> None:
         if self.stopped:
             raise _ExchangeGivenUp("this node stops")
-        if self._fence.reason:
+        if self._read_only_mode.reason:
             raise _ExchangeGivenUp("this node is fenced")
         if self._view.version != self.ring_version:
             raise _ExchangeGivenUp("the ring has changed")
-        if any(partition in self._filling.held_back for partition in self._partitions):
+        if any(partition in self._bootstrap.held_back for partition in self._partitions):
             raise _PartitionGivenUp("this node's copy turned out to be an old one")
 
     async def _ask(self, question: Callable[[int], Message], kind: type[Reply]) -> Reply:

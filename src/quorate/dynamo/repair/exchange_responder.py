@@ -25,9 +25,9 @@ from quorate.base.limits import (
     EXCHANGE_RECORDS_PER_OPERATION,
 )
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.repair.leaf_scan import LeafScan
 from quorate.dynamo.repair.merkle import widths
 from quorate.dynamo.repair.messages import (
@@ -44,8 +44,8 @@ from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
 from quorate.net.waits import admission, run
-from quorate.node.membership.current_ring import RingKeeper
-from quorate.node.membership.plans.bootstrap import PlanFilling
+from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.plans.bootstrap import PlanBootstrap
 from quorate.node.pages.layout import may_be_paged
 
 log = logging.getLogger(__name__)
@@ -59,24 +59,24 @@ class ExchangeResponder:
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
         load: Load,
-        rings: RingKeeper,
+        rings: CurrentRing,
         storage: Storage,
-        filling: Filling,
-        plan_filling: PlanFilling,
+        bootstrap: Bootstrap,
+        plan_bootstrap: PlanBootstrap,
         delivers_to: Callable[[int], bool],
     ) -> None:
         """As long as this node `delivers_to(peer)` hints, that peer is told to come back later."""
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._load = load
         self._storage = storage
         self._rings = rings
-        self._filling = filling
-        self._plan_filling = plan_filling
+        self._bootstrap = bootstrap
+        self._plan_bootstrap = plan_bootstrap
         self._delivers_to = delivers_to
         self._answering = 0
 
@@ -135,7 +135,7 @@ class ExchangeResponder:
         status = self._refusal(message)
         if status == Status.OK and not self._is_replica(message.n, message.partition):
             status = Status.NOT_REPLICA
-        if status == Status.OK and message.partition in self._filling.held_back:
+        if status == Status.OK and message.partition in self._bootstrap.held_back:
             status = Status.NOT_READY
         if status == Status.OK and self._answering >= EXCHANGE_ANSWERS_MAX:
             status = Status.OVERLOADED
@@ -195,19 +195,19 @@ class ExchangeResponder:
         """Why this node takes no part in an exchange at all; or OK."""
         if message.ring_version != self._view.version:
             return Status.STALE_RING
-        return Status.FENCED if self._fence.broken or self._storage.withheld.may_hold_any() else Status.OK
+        return Status.FENCED if self._read_only_mode.broken or self._storage.withheld.may_hold_any() else Status.OK
 
     def _is_replica(self, n: int, partition: int) -> bool:
         placements = self._view.placements_of(n)
         return 0 <= partition < len(placements) and placements[partition].stores
 
     def _is_being_filled(self, partition: int, n: int) -> bool:
-        return self._filling.holds_back(partition, n) or self._plan_filling.is_new_in(partition, n)
+        return self._bootstrap.holds_back(partition, n) or self._plan_bootstrap.is_new_in(partition, n)
 
     def _partition_status(self, n: int, partition: int) -> Status:
         if not self._is_replica(n, partition):
             return Status.NOT_REPLICA
-        ready = self._storage.trees.ready(partition, n) and partition not in self._filling.held_back
+        ready = self._storage.trees.ready(partition, n) and partition not in self._bootstrap.held_back
         return Status.OK if ready else Status.NOT_READY
 
 

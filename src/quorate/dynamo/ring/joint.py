@@ -4,21 +4,21 @@ A plan gives partitions other owners, or buckets another number of replicas, or 
 is the same before and after it has one side, and is served as in a steady ring. Any other has two (`transition.py`):
 
 - *reads* go to the replicas of one side: before in READ_OLD, after in READ_NEW. R of them make a read.
-- *writes* go to the `homes`, the replicas of both sides, and W of *each* side make a write, of each its own W if the
-  plan changes that. A member of both sides counts for both. So with N = 3, W = 2 and one new replica, the two that stay
-  are enough, or one of them, the one that goes and the one that comes.
+- *writes* go to the `write_replicas`, the replicas of both sides, and W of *each* side make a write, of each its own W
+  if the plan changes that. A member of both sides counts for both. So with N = 3, W = 2 and one new replica, the two
+  that stay are enough, or one of them, the one that goes and the one that comes.
 - *fallbacks*: a fallback that takes a hint for a home counts for the sides of that home, except for a strict write, of
-  which only homes count (as in a steady ring; `quorum/put_tally.py` does the counting). The joiner is thereby a
-  home like any other: if it dies, what it should have got goes to a fallback as a hint.
+  which only homes count (as in a steady ring; `quorum/put_tally.py` does the counting). The joiner is thereby a home
+  like any other: if it dies, what it should have got goes to a fallback as a hint.
 
-Availability. In a sloppy bucket a plan takes nothing away: every dead home, the joiner too, has a
-fallback for both its sides. In a strict one with W < N, writes survive the death of the joiner in each partition where
-it is the only newcomer, which is nearly all of them. What they do not survive there is the joiner *and* one of the two
-that stay, although before the plan that one failure was no matter. To let the side before decide alone instead would
-lose data: the write may be on {2, 3} of before = {1, 2, 3}, and after = {4, 1, 2} may then be read at {4, 1} by someone
-to whom READ_NEW has come, unless 4 is filled once more *after* the last such write, which takes a stage of its own that
-forbids them. The way out is another: as long as READ_OLD lasts, which is as long as data moves, the plan can be
-aborted, which takes a majority and no transfer, and the partition has one side again.
+Availability. In a sloppy bucket a plan takes nothing away: every dead home, the joiner too, has a fallback for both its
+sides. In a strict one with W < N, writes survive the death of the joiner in each partition where it is the only
+newcomer, which is nearly all of them. What they do not survive there is the joiner *and* one of the two that stay,
+although before the plan that one failure was no matter. To let the side before decide alone instead would lose data:
+the write may be on {2, 3} of before = {1, 2, 3}, and after = {4, 1, 2} may then be read at {4, 1} by someone to whom
+READ_NEW has come, unless 4 is filled once more *after* the last such write, which takes a stage of its own that forbids
+them. The way out is another: as long as READ_OLD lasts, which is as long as data moves, the plan can be aborted, which
+takes a majority and no transfer, and the partition has one side again.
 
 Until its newcomers have connected (CONNECT), a plan has one side, the one before, and newcomers are not even fallbacks.
 
@@ -28,8 +28,8 @@ over a value without having seen it. Who keeps records: all homes (`stores`).
 Non-voting copies of conflicts=none buckets (`copies`) store records and nothing else: they are in no side, so they are
 never read and never counted. A plan fills them like replicas.
 
-Invariants: `replicas` is never empty, has no member twice, and no two on one host if hosts are enough;
-fallbacks and homes are disjoint and together are all members, but for newcomers that are awaited.
+Invariants: `replicas` is never empty, has no member twice, and no two on one host if hosts are enough; fallbacks and
+homes are disjoint and together are all members, but for newcomers that are awaited.
 """
 
 from __future__ import annotations
@@ -106,20 +106,21 @@ class JointPlacement(msgspec.Struct, frozen=True, gc=False):
     """Those that are read, in the order of preference: R of them make a read."""
     sides: tuple[tuple[int, ...], ...]
     """(before, after), or one: W of each make a write."""
-    homes: tuple[int, ...]
+    write_replicas: tuple[int, ...]
     """Those that are written: `replicas`, and then those of the other side."""
     fallbacks: tuple[int, ...]
     """Everybody else in the region, in their order as fallbacks: those that stay, those that come, those that go."""
     far: tuple[tuple[int, ...], ...] = ()
     """The homes in each other region that keeps the partition. They get what is written here a little later."""
-    keepers: tuple[int, ...] = ()
+    all_replicas: tuple[int, ...] = ()
     """All homes, of all regions, in an order that is the same everywhere."""
     given_up: tuple[tuple[int, ...], ...] = ()
     """The replicas before in each region that gives the partition up, if this region serves its clients after the plan:
     what they have acknowledged has to be here by then. Also the non-voting copies in each region, if a majority of the
     replicas before is lost."""
     copies: tuple[int, ...] = ()
-    """The members of this region that keep a non-voting copy, on either side. They are in `far` and `keepers` too."""
+    """The members of this region that keep a non-voting copy, on either side. They are in `far` and `all_replicas`
+    too."""
     copy_change: Change | None = None
     """During a plan: (the members that this region's non-voting copies are filled from, the copies after the plan)."""
     first_sides: tuple[tuple[int, ...], ...] = ()
@@ -127,7 +128,7 @@ class JointPlacement(msgspec.Struct, frozen=True, gc=False):
     first. They are the same in all regions."""
 
     @property
-    def filling(self) -> Change:
+    def bootstrap(self) -> Change:
         """(the members that a plan fills this region from, the members that hold the partition after it)"""
         return self.copy_change or (self.sides[0], self.sides[-1])
 
@@ -141,7 +142,7 @@ class JointPlacement(msgspec.Struct, frozen=True, gc=False):
 
     def stores(self, number: int) -> bool:
         """Does this member keep the partition's records? If not, it hands over what it has and forgets it."""
-        return number in self.homes or number in self.copies
+        return number in self.write_replicas or number in self.copies
 
 
 class JointPlacements:
@@ -260,8 +261,8 @@ class JointPlacements:
         if len(self._regions) == 1 or (before | after) & TOGETHER:
             return []
         kept_before, kept_after = self._before.keeping(n_before, before), self._after.keeping(n_after, after)
-        filling = [region if region in kept_before else kept_before[0] for region in kept_after]
-        return [region for region in kept_before if region not in filling and self._after.has(region)]
+        bootstrap = [region if region in kept_before else kept_before[0] for region in kept_after]
+        return [region for region in kept_before if region not in bootstrap and self._after.has(region)]
 
     def _giving_up_turns(self, scheme: Scheme) -> list[str]:
         """The first region before the plan, if only `Transition.fills_next_first` makes it a source."""
@@ -309,21 +310,30 @@ class JointPlacements:
         read = before_lists.of(partition, of_before) if self.reads_before else after_lists.of(partition, of_after)
         first = self._first_sides(partition, scheme)
         if self.transition is None or self.connecting:
-            far, keepers = self._elsewhere(partition, scheme, read.replicas)
-            copies = self._near_copies(scheme, keepers, read.replicas)
+            far, all_replicas = self._elsewhere(partition, scheme, read.replicas)
+            copies = self._near_copies(scheme, all_replicas, read.replicas)
             return JointPlacement(
-                read.replicas, (read.replicas,), read.replicas, read.fallbacks, far, keepers, (), copies, None, first
+                read.replicas,
+                (read.replicas,),
+                read.replicas,
+                read.fallbacks,
+                far,
+                all_replicas,
+                (),
+                copies,
+                None,
+                first,
             )
         before = before_lists.replicas(partition, of_before)
         after = after_lists.replicas(partition, of_after)
-        homes = read.replicas
+        write_replicas = read.replicas
         sides: tuple[tuple[int, ...], ...] = (read.replicas,)
         if sorted(before) != sorted(after):
             sides = (before, after)
-            homes = tuple(dict.fromkeys((*homes, *before, *after)))
-        last = [number for number in self._last_resort if number not in homes and self._is_near(number)]
-        fallbacks = [number for number in read.fallbacks if number not in homes and number not in last]
-        far, keepers = self._elsewhere(partition, scheme, homes)
+            write_replicas = tuple(dict.fromkeys((*write_replicas, *before, *after)))
+        last = [number for number in self._last_resort if number not in write_replicas and self._is_near(number)]
+        fallbacks = [number for number in read.fallbacks if number not in write_replicas and number not in last]
+        far, all_replicas = self._elsewhere(partition, scheme, write_replicas)
         given_up: list[tuple[int, ...]] = []
         if self._region == self._after.keeping(of_after, regions_kept(scheme)[1])[0]:
             given_up = [self._before.of(one).replicas(partition, of_before) for one in self._giving_up(scheme)]
@@ -335,12 +345,12 @@ class JointPlacements:
         return JointPlacement(
             read.replicas,
             sides,
-            homes,
+            write_replicas,
             (*fallbacks, *last),
             far,
-            keepers,
+            all_replicas,
             tuple(given_up),
-            self._near_copies(scheme, keepers, homes),
+            self._near_copies(scheme, all_replicas, write_replicas),
             copy_change,
             first,
         )
@@ -356,35 +366,37 @@ class JointPlacements:
         found = [lists.serving(lists.keeping(n, bits)[0], n, bits).replicas(partition, n) for lists, n, bits in sides]
         return tuple(dict.fromkeys(found))
 
-    def _near_copies(self, scheme: Scheme, keepers: tuple[int, ...], homes: tuple[int, ...]) -> tuple[int, ...]:
+    def _near_copies(
+        self, scheme: Scheme, all_replicas: tuple[int, ...], write_replicas: tuple[int, ...]
+    ) -> tuple[int, ...]:
         if not is_copied(scheme):
             return ()
-        return tuple(number for number in keepers if number not in homes and self._is_near(number))
+        return tuple(number for number in all_replicas if number not in write_replicas and self._is_near(number))
 
     def _is_near(self, number: int) -> bool:
         """Is this member in the region of these placements?"""
         return len(self._regions) == 1 or self.ring.member(number).region == self._region
 
     def _elsewhere(
-        self, partition: int, scheme: Scheme, homes: tuple[int, ...]
+        self, partition: int, scheme: Scheme, write_replicas: tuple[int, ...]
     ) -> tuple[tuple[tuple[int, ...], ...], tuple[int, ...]]:
         """(the homes in each other region, all that there are)"""
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
         if len(self._regions) == 1 or before & after & TOGETHER:
-            return (), homes
+            return (), write_replicas
         copying_before, copying_after = self._copying(scheme)
         keeping_before = [*self._before.keeping(n_before, before), *copying_before]
         keeping_after = [] if self.connecting else [*self._after.keeping(n_after, after), *copying_after]
         far: list[tuple[int, ...]] = []
-        keepers: list[int] = []
+        all_replicas: list[int] = []
         for region in self._regions:
             found: list[int] = []
             if region in keeping_before:
                 found += self._before.of(region).replicas(partition, n_before)
             if region in keeping_after:
                 found += self._after.of(region).replicas(partition, n_after)
-            keepers += found
-            others = tuple(dict.fromkeys(number for number in found if number not in homes))
+            all_replicas += found
+            others = tuple(dict.fromkeys(number for number in found if number not in write_replicas))
             if others:
                 far.append(others)
-        return tuple(far), tuple(dict.fromkeys(keepers))
+        return tuple(far), tuple(dict.fromkeys(all_replicas))

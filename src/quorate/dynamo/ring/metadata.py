@@ -42,7 +42,7 @@ from quorate.dynamo.ring.regions import (
 )
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import Side, StagedRing, side_of
-from quorate.node.buckets.bucket_epochs import UNUSED, BucketGenerations
+from quorate.node.buckets.bucket_epochs import UNUSED, BucketEpochs
 from quorate.node.indexes.declarations import NO_INDEXES, IndexTable
 from quorate.node.membership.paxos.protocol import RING_BYTES_MAX, RingValue
 from quorate.node.membership.plans.advance import Quorum
@@ -81,7 +81,9 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     """Absent only in stored rings of `FIRST_LEVEL`."""
     from_first_release: bool | msgspec.UnsetType = msgspec.UNSET
     """Set by the upgrade from data format 1, and not encoded otherwise."""
-    used_bucket_generations: BucketGenerations | msgspec.UnsetType = msgspec.UNSET
+    used_bucket_epochs: BucketEpochs | msgspec.UnsetType = msgspec.field(
+        default=msgspec.UNSET, name="used_bucket_generations"
+    )
     """Not encoded until a bucket is deleted or replaced."""
     used_indexes: IndexTable | msgspec.UnsetType = msgspec.UNSET
     """Not encoded until an index is created."""
@@ -106,8 +108,8 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
         return NO_INDEXES if self.used_indexes is msgspec.UNSET else self.used_indexes
 
     @property
-    def bucket_generations(self) -> BucketGenerations:
-        return UNUSED if self.used_bucket_generations is msgspec.UNSET else self.used_bucket_generations
+    def bucket_epochs(self) -> BucketEpochs:
+        return UNUSED if self.used_bucket_epochs is msgspec.UNSET else self.used_bucket_epochs
 
     @property
     def first_release_names(self) -> bool:

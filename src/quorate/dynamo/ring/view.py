@@ -28,6 +28,7 @@ class Placement:
     """One partition as this node sees it: who replicates it, and which of them are others."""
 
     __slots__ = (
+        "all_replicas",
         "coordinates",
         "copies",
         "fallbacks",
@@ -35,29 +36,28 @@ class Placement:
         "first_sides",
         "hands_over",
         "healthy_plan",
-        "homes",
-        "keepers",
         "may_act_as_fallback",
         "neighbours",
-        "other_homes",
+        "other_write_replicas",
         "others",
         "partners",
         "replicas",
         "sides",
         "spans_regions",
         "stores",
+        "write_replicas",
     )
 
     def __init__(self, joint: JointPlacement, self_number: int, region_of: Mapping[int, str]) -> None:
         """`region_of`: see `ClusterView`."""
         self.replicas = joint.replicas
         """Those that are read, and coordinate."""
-        self.homes = joint.homes
+        self.write_replicas = joint.write_replicas
         """Those that are written: the replicas, and during a plan those of its other side."""
         self.sides = joint.sides if joint.changing else ()
         """(before, after) while they differ; W of each make a write."""
         self.fallbacks = joint.fallbacks
-        self.may_act_as_fallback = self_number in joint.homes or self_number in joint.fallbacks
+        self.may_act_as_fallback = self_number in joint.write_replicas or self_number in joint.fallbacks
         """May this node coordinate writes if no replica can be reached? Not before it has joined, nor after it left."""
         self.healthy_plan: Any = None
         """Kept here by `put_plan`."""
@@ -66,40 +66,42 @@ class Placement:
         self.copies = joint.copies
         """The members of this region that keep a non-voting copy of a conflicts=none bucket."""
         self.others = tuple(number for number in joint.replicas if number != self_number)
-        self.other_homes = tuple(number for number in joint.homes if number != self_number)
+        self.other_write_replicas = tuple(number for number in joint.write_replicas if number != self_number)
         self.far = joint.far
         """Where there are other regions: the homes in each of them, which are written to after the own ones."""
         self.first_sides = joint.first_sides
-        self.keepers = joint.keepers
+        self.all_replicas = joint.all_replicas
         """All homes, of every region, in an order that is the same everywhere."""
         self.spans_regions = bool(region_of) and len({region_of.get(number) for number in joint.replicas}) > 1
         """Does it take replicas in several regions to answer?"""
-        self.hands_over = len(self.sides) > 1 and len({region_of.get(number) for number in joint.homes}) > 1
+        self.hands_over = len(self.sides) > 1 and len({region_of.get(number) for number in joint.write_replicas}) > 1
         """Do its clients move from the replicas in one region to those in another?"""
-        self.neighbours = self.partners = self.other_homes
+        self.neighbours = self.partners = self.other_write_replicas
         """The other homes in this region, and those with which this node compares what it holds."""
         if region_of:
             own = region_of.get(self_number)
             # While the partition moves here from another region, nobody here knows what a write would replace.
             self.may_act_as_fallback &= any(region_of.get(number) == own for number in joint.replicas)
-            self.neighbours = tuple(number for number in self.other_homes if region_of[number] == own)
+            self.neighbours = tuple(number for number in self.other_write_replicas if region_of[number] == own)
             if self_number in joint.copies:
                 self._place_copy(joint, self_number)
             elif self.stores:  # One in each other region: its others are compared with the others here.
-                place = joint.homes.index(self_number)
-                given_up = [number for homes in joint.given_up for number in homes if number != self_number]
-                far = [homes[place % len(homes)] for homes in joint.far]
+                place = joint.write_replicas.index(self_number)
+                given_up = [
+                    number for write_replicas in joint.given_up for number in write_replicas if number != self_number
+                ]
+                far = [write_replicas[place % len(write_replicas)] for write_replicas in joint.far]
                 self.partners += tuple(dict.fromkeys([*far, *given_up]))
 
     def _place_copy(self, joint: JointPlacement, self_number: int) -> None:
         """This node keeps a non-voting copy. It compares it with the others in its region, with one member in each
         other region, and with the members that a plan fills it from."""
         self.neighbours = tuple([number for number in joint.copies if number != self_number])
-        elsewhere = [homes for homes in joint.far if self_number not in homes]
+        elsewhere = [write_replicas for write_replicas in joint.far if self_number not in write_replicas]
         self.far = (*elsewhere, self.neighbours) if self.neighbours else tuple(elsewhere)
         place = joint.copies.index(self_number)
-        far = [homes[place % len(homes)] for homes in [joint.homes, *elsewhere]]
-        sources = [number for number in joint.filling[0] if number != self_number] if joint.copy_change else []
+        far = [write_replicas[place % len(write_replicas)] for write_replicas in [joint.write_replicas, *elsewhere]]
+        sources = [number for number in joint.bootstrap[0] if number != self_number] if joint.copy_change else []
         self.partners = tuple(dict.fromkeys([*self.neighbours, *far, *sources]))
 
 
@@ -247,8 +249,8 @@ class ClusterView:
         """Go by `metadata` from now on."""
         self.metadata = metadata
         self.level = metadata.level
-        self.bucket_generations = metadata.bucket_generations
-        self.has_bucket_generations = metadata.bucket_generations.changed > 0
+        self.bucket_epochs = metadata.bucket_epochs
+        self.has_bucket_epochs = metadata.bucket_epochs.changed > 0
         """False until a bucket is deleted or replaced: every bucket is then stored under its name."""
         self.ring = ring = metadata.ring
         self.version = ring.version
@@ -348,18 +350,18 @@ class ClusterView:
 
     def bucket(self, bucket: bytes) -> BucketView:
         """The view of a bucket, by its name or as it is stored: its own properties, or else the cluster's defaults."""
-        view = self._views.get(bucket_name(bucket) if self.has_bucket_generations else bucket)
+        view = self._views.get(bucket_name(bucket) if self.has_bucket_epochs else bucket)
         return self._default_view if view is None else view
 
     def is_retired(self, key: bytes) -> bool:
-        """True if clients no longer reach the bucket generation of this storage key."""
-        return self.has_bucket_generations and self.bucket_generations.is_retired(split_storage_key(key)[1])
+        """True if clients no longer reach the bucket epoch of this storage key."""
+        return self.has_bucket_epochs and self.bucket_epochs.is_retired(split_storage_key(key)[1])
 
     def discards(self, key: bytes) -> bool:
-        """True if the bucket generation of this storage key is dropped, and no transaction can need its records."""
-        if not self.has_bucket_generations:
+        """True if the bucket epoch of this storage key is dropped, and no transaction can need its records."""
+        if not self.has_bucket_epochs:
             return False
-        table, stored = self.bucket_generations, split_storage_key(key)[1]
+        table, stored = self.bucket_epochs, split_storage_key(key)[1]
         return table.is_dropped(stored) and (
             not self.bucket(stored).serialised or table.entry(bucket_name(stored)).changed <= self.drained_version
         )

@@ -96,8 +96,10 @@ def unobstructed(marker: Actor, record: Record, seen: VersionVector) -> Actor:
     """An actor to go on with for a writer that has seen `seen`: the marker or a later one, of which no event stands in
     `record` that the writer has not seen. 0: there is none."""
     obstructed = [s.actor for s in record.siblings if end_of_block(seen.get(s.actor, 0)) < s.counter]
-    if record.cells:
-        obstructed += [cell.actor for cell in record.cells if end_of_block(seen.get(cell.actor, 0)) < cell.counter]
+    if record.elements:
+        obstructed += [
+            element.actor for element in record.elements if end_of_block(seen.get(element.actor, 0)) < element.counter
+        ]
     if marker not in obstructed:
         return marker
     end = (marker >> EPOCH_BITS) + 1 << EPOCH_BITS

@@ -1,5 +1,5 @@
 """Dotted version vector sets: the algebra of records. `update` adds an event, `sync` merges two replicas' records, and
-`change_lifetime` changes when values expire, which is no event.
+`change_expiry` changes when values expire, which is no event.
 
 A record says two things: which events it has heard of (its clock), and which of those still stand (its siblings, each
 with its dot). An event that is covered and not among the siblings has been overwritten. So merging needs no history: a
@@ -14,7 +14,7 @@ for Eventually Consistent Stores", DAIS 2014):
   beat it under last-write-wins, was later. So `context_of` needs no time of its own in the record, and
   `resolve_last_write_wins` after `sync` keeps the three laws, except beside late attempts, where it still converges;
 - a string's lifetime belongs to its sibling, and the later change of it wins. So a change goes wherever the value goes,
-  and never brings back a value that was overwritten meanwhile. `node.expiry.key_epochs` extends this to cells, and
+  and never brings back a value that was overwritten meanwhile. `node.expiry.key_epochs` extends this to elements, and
   `origins` to values that keep the lifetime of the one that they replace. For those lifetimes alone, the order of
   merges can matter.
 
@@ -43,8 +43,8 @@ from quorate.dynamo.versions.last_write_wins import BEATEN, any_beaten, as_beate
 from quorate.dynamo.versions.record import (
     BY_BUCKET,
     EMPTY_CONTEXT,
+    EXPIRY_CHANGED,
     KIND_MAX,
-    LIFETIME_CHANGED,
     TOMBSTONE,
     VALUE,
     Actor,
@@ -58,7 +58,7 @@ from quorate.dynamo.versions.record_types import BLIND
 from quorate.dynamo.versions.version_vectors import BLOCK, descends, end_of_block, join
 from quorate.dynamo.versions.write_rules import Rules
 from quorate.node.crdt.elements import latest_time
-from quorate.node.crdt.merge import before_each, sync_cells, unseen_cells
+from quorate.node.crdt.merge import before_each, sync_elements, unseen_elements
 from quorate.node.expiry.origins import may_get_earlier_change, next_change, stamp_to_write, with_latest_lifetimes
 from quorate.node.retries.retention import is_long, is_time, may_have_dropped, still_needed
 
@@ -74,8 +74,8 @@ def sync(left: Record, right: Record) -> Record:
     """
     if left is right:
         return left
-    if left.cells or right.cells:
-        return _sync_with_cells(left, right)
+    if left.elements or right.elements:
+        return _sync_with_elements(left, right)
     if left.clock == right.clock:
         if left.siblings == right.siblings:
             return left
@@ -87,14 +87,14 @@ def sync(left: Record, right: Record) -> Record:
     return _merge(left, right)
 
 
-def _sync_with_cells(left: Record, right: Record) -> Record:
-    cells = sync_cells(left, right)
+def _sync_with_elements(left: Record, right: Record) -> Record:
+    elements = sync_elements(left, right)
     merged = sync(Record(left.clock, left.siblings), Record(right.clock, right.siblings))
     siblings = with_latest_lifetimes(merged.siblings, left, right) if _any_origin(merged.siblings) else merged.siblings
     for side in (left, right):
-        if cells == side.cells and siblings == side.siblings and merged.clock == side.clock:
+        if elements == side.elements and siblings == side.siblings and merged.clock == side.clock:
             return side
-    return Record(merged.clock, siblings, cells)
+    return Record(merged.clock, siblings, elements)
 
 
 def _any_origin(siblings: list[Sibling]) -> bool:
@@ -190,7 +190,7 @@ def update(
     siblings: list[Sibling] = []
     ended = context.ended
     deleted: tuple[int, ...] = ()
-    cells = () if record is None else unseen_cells(record.cells, seen)
+    elements = () if record is None else unseen_elements(record.elements, seen)
     if record is None:
         clock = dict(seen)
     else:
@@ -220,7 +220,7 @@ def update(
     )
     if len(siblings) > 1:
         siblings.sort(key=_dot)
-    return Record(clock, siblings, cells)
+    return Record(clock, siblings, elements)
 
 
 def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
@@ -339,7 +339,7 @@ def names_operation(name: int) -> bool:
     return name >> _NAME_BITS == _OPERATION_PREFIX
 
 
-def change_lifetime(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: bool) -> Record:
+def change_expiry(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: bool) -> Record:
     """`record` with all values that live at `now_ms` expiring at `expiry_ms` (Unix milliseconds; 0: never).
 
     The same object if there is nothing to change.
@@ -350,7 +350,7 @@ def change_lifetime(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl:
         else sibling
         for sibling in record.siblings
     ]
-    return record if siblings == record.siblings else Record(record.clock, siblings, record.cells)
+    return record if siblings == record.siblings else Record(record.clock, siblings, record.elements)
 
 
 def _is_permanent(value: Sibling) -> bool:
@@ -364,35 +364,35 @@ def own_expiry_ms(kind: int, expiry_ms: int) -> int:
     Records from feature level 1 do not show where a lifetime comes from, so theirs count as a command's: a value
     that was made permanent must not start to expire.
     """
-    return expiry_ms if kind % LIFETIME_CHANGED < BY_BUCKET else -1
+    return expiry_ms if kind % EXPIRY_CHANGED < BY_BUCKET else -1
 
 
 def kind_of(expiry_ms: int, own: bool) -> int:
     """The `kind` of a new value, from which `own_expiry_ms` can tell where its lifetime comes from."""
     if own:
-        return VALUE if expiry_ms else LIFETIME_CHANGED
+        return VALUE if expiry_ms else EXPIRY_CHANGED
     return BY_BUCKET
 
 
 def as_blind(kind: int) -> int:
     """The `kind` of a new value, marked as written without a context."""
-    return (kind or LIFETIME_CHANGED) + BLIND
+    return (kind or EXPIRY_CHANGED) + BLIND
 
 
 def with_lifetime(sibling: Sibling, expiry_ms: int, now_ms: int) -> Sibling:
     """The same event with an expiry that a command has set, which wins over the one that it had."""
     if expiry_ms:  # `grace` counts from the expiry, so it goes back only as far as a slow clock needs.
         expiry_ms = max(expiry_ms, now_ms - CLOCK_SKEW_MAX_MS)
-    changes = sibling.kind // LIFETIME_CHANGED
+    changes = sibling.kind // EXPIRY_CHANGED
     if stamp := stamp_to_write(sibling):
         sibling = replace(sibling, deleted=(*sibling.origin, *stamp.changed(sibling.time)))
     after = next_change(sibling.origin, changes, now_ms, expiry_ms)
-    return _with_expiry(sibling, max(changes, after) * LIFETIME_CHANGED + (sibling.kind & BLIND), expiry_ms)
+    return _with_expiry(sibling, max(changes, after) * EXPIRY_CHANGED + (sibling.kind & BLIND), expiry_ms)
 
 
 def with_bucket_lifetime(sibling: Sibling, expiry_ms: int) -> Sibling:
     """The same event with an expiry from the bucket's `ttl`. A change by a command wins over it."""
-    below_next_change = (sibling.kind // LIFETIME_CHANGED + 1) * LIFETIME_CHANGED - BY_BUCKET + (sibling.kind & BLIND)
+    below_next_change = (sibling.kind // EXPIRY_CHANGED + 1) * EXPIRY_CHANGED - BY_BUCKET + (sibling.kind & BLIND)
     return _with_expiry(sibling, min(sibling.kind + BY_BUCKET, below_next_change), expiry_ms)
 
 
@@ -415,10 +415,10 @@ def context_of(record: Record | None, key_hash: int = 0) -> Context:
     """What someone who reads `record` has seen: a put with this context replaces all of its siblings."""
     if record is None:
         return EMPTY_CONTEXT
-    siblings, cells = record.siblings, record.cells
-    if len(siblings) == 1 and not cells:
+    siblings, elements = record.siblings, record.elements
+    if len(siblings) == 1 and not elements:
         return Context(record.clock, siblings[0].time, key_hash, unmarked(siblings[0]).ended)
-    time = latest_time(cells)
+    time = latest_time(elements)
     for sibling in siblings:
         time = max(time, sibling.time)
     return Context(record.clock, time, key_hash, _ended_by(siblings) if siblings else ())
@@ -427,7 +427,7 @@ def context_of(record: Record | None, key_hash: int = 0) -> Context:
 def client_context(record: Record, key_hash: int) -> Context:
     """`context_of` for a client of an always-writable bucket, which may write with it after a second round."""
     siblings, clock = record.siblings, record.clock
-    if len(siblings) != 1 or record.cells:
+    if len(siblings) != 1 or record.elements:
         return with_shown(context_of(record, key_hash), siblings)
     only = siblings[0]
     shown, operation = None if len(clock) == 1 else (only.actor,), only.operation
@@ -516,8 +516,8 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
             clock.pop(sibling.actor, None)
         elif clock.get(sibling.actor, 0) > before:  # Siblings from data format 1 may share an actor.
             clock[sibling.actor] = before
-    if record.cells:
-        clock = before_each(unseen_cells(record.cells, seen), clock)
+    if record.elements:
+        clock = before_each(unseen_elements(record.elements, seen), clock)
     return with_shown(Context(clock, context_of(record).time, key_hash, _ended_by(shown)), shown)
 
 
@@ -678,8 +678,8 @@ def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Recor
     A replica that stores or sends the result `keeps_losers`: those whose ids are still needed stay as `beaten`.
     """
     siblings = record.siblings
-    if record.cells and siblings and all(map(is_beaten, siblings)):  # A write of cells has removed the winner.
-        return Record(record.clock, [], record.cells)
+    if record.elements and siblings and all(map(is_beaten, siblings)):  # A write of elements has removed the winner.
+        return Record(record.clock, [], record.elements)
     if len(siblings) < 2:
         return record
     rivals = [unmarked(one) for one in siblings]
@@ -687,7 +687,7 @@ def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Recor
     if keeps_losers or any_beaten(siblings):
         kept += _needed_losers(rivals, kept, keeps_losers)
     kept.sort(key=_dot)
-    return record if kept == siblings else Record(record.clock, kept, record.cells)
+    return record if kept == siblings else Record(record.clock, kept, record.elements)
 
 
 def _winners(siblings: list[Sibling]) -> list[Sibling]:

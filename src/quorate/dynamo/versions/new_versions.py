@@ -1,11 +1,11 @@
-"""New versions of records: what a put or a write of cells makes of the record that this node holds.
+"""New versions of records: what a put or a write of elements makes of the record that this node holds.
 
 The marker beside each record says for which actors this store vouches. `dynamo.versions.actor` says when a put may go
 on with one of them, and when it needs a new one.
 
 A put without a context replaces everything that this store holds, and so does every put of a last-write-wins bucket,
-where the later write wins: its time is later than all that is known here. With a context, the cells stay that this does
-not cover, in such a bucket as in all others.
+where the later write wins: its time is later than all that is known here. With a context, the elements stay that this
+does not cover, in such a bucket as in all others.
 """
 
 from __future__ import annotations
@@ -65,9 +65,9 @@ from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt.changes import EXCHANGE, PATCH, Change
 from quorate.node.crdt.conditional_writes import can_follow
 from quorate.node.crdt.elements import has_names
-from quorate.node.crdt.merge import before_each, unseen_cells
+from quorate.node.crdt.merge import before_each, unseen_elements
 from quorate.node.crdt.sums import lacks_totals, misses_register_write, outgrows_log, resets_in, with_marks
-from quorate.node.expiry.kept_expiry import KeptLifetime, lifetime_to_keep
+from quorate.node.expiry.kept_expiry import KeptExpiry, lifetime_to_keep
 from quorate.node.expiry.late_extensions import spared_strings, with_room
 from quorate.node.expiry.unread import (
     clock_before,
@@ -106,7 +106,8 @@ _TAKEN: Final = "another client has taken or changed its value in the meantime"
 
 
 class Redo:
-    """A put whose second round has to do it once more. `keeps`: the cells stay that this does not cover; None: none."""
+    """A put whose second round has to do it once more. `keeps`: the elements stay that this does not cover; None:
+    none."""
 
     def __init__(self, own: Sibling, seen: Context, keeps: VersionVector | None) -> None:
         self.own = own
@@ -117,7 +118,7 @@ class Redo:
 def _result_beside_others(
     old: Record | None, new: Record, actor: Actor, replaced: VersionVector, name: int, since: int
 ) -> PutResult:
-    """The result of a put by `actor` that leaves other siblings or cells. Raises `CallerError` for too many."""
+    """The result of a put by `actor` that leaves other siblings or elements. Raises `CallerError` for too many."""
     count = len(new.siblings)
     if count > SIBLINGS_MAX and (old is None or count > len(old.siblings)):
         raise CallerError(
@@ -165,7 +166,7 @@ def _has_lost(here: Record, new: Record, told: Context, last_write_wins: bool) -
 def _without_old_retries(new: Record, dot: Dot, now_ms: int, rules: Rules) -> Record:
     """Only the new event `dot` may change its list."""
     siblings = [with_needed_retries(one, now_ms, rules) if one.dot == dot else one for one in new.siblings]
-    return Record(new.clock, siblings, new.cells)
+    return Record(new.clock, siblings, new.elements)
 
 
 def _with_origin(made: Coordinated, origin: tuple[int, ...]) -> Coordinated:
@@ -173,7 +174,7 @@ def _with_origin(made: Coordinated, origin: tuple[int, ...]) -> Coordinated:
     record = decode_record(made[1])
     new = winner(record.siblings)
     siblings = [replace(one, deleted=origin) if one is new else one for one in record.siblings]
-    return made[0], encode_record(Record(record.clock, siblings, record.cells)), made[2], made[3], made[4]
+    return made[0], encode_record(Record(record.clock, siblings, record.elements)), made[2], made[3], made[4]
 
 
 def _as_later_round(made: Coordinated) -> Coordinated:
@@ -186,7 +187,7 @@ def _as_later_round(made: Coordinated) -> Coordinated:
     dot, seen = {new.actor: new.counter + 1}, result.context
     if covers(seen.clock, new.actor, new.counter):
         result = replace(result, context=replace(seen, clock=seen.clock | dot))
-    return result, encode_record(Record(record.clock | dot, siblings, record.cells)), made[2], made[3], made[4]
+    return result, encode_record(Record(record.clock | dot, siblings, record.elements)), made[2], made[3], made[4]
 
 
 class NewVersions:
@@ -231,12 +232,12 @@ class NewVersions:
                 return _ended_before(record, marker, request, name)
             if done is not None and (stands_alone(done, record) or not replaces_all):
                 return self._done_again(record, marker, done, request, name, replaces_all)
-        has_cells = record is not None and bool(record.cells)
+        has_elements = record is not None and bool(record.elements)
         if seen is not None:
             if seen.unread and record is not None:
                 seen = context_with_room(seen, record, len(request.value), self._clock.wall_ms(), rules)
             seen = self._checked(record, without_unseen_rounds(record, seen), last_write_wins)
-            if request.keeps_lifetime and (kept := self._lifetime_to_keep(record, seen)).origin:
+            if request.keeps_expiry and (kept := self._lifetime_to_keep(record, seen)).origin:
                 return self._add_keeping(found, name, seen, request, kept, ttl_ms, last_write_wins, rules)
         kind, expiry_ms = self._kind_and_expiry(key, request, ttl_ms, replaces_all)
         return self._add(
@@ -250,7 +251,7 @@ class NewVersions:
             expiry_ms,
             operation,
             request.repeated,
-            seen.clock if last_write_wins and seen is not None and has_cells else None,
+            seen.clock if last_write_wins and seen is not None and has_elements else None,
             rules,
         )
 
@@ -264,10 +265,10 @@ class NewVersions:
         kind, expiry_ms = request.lifetime(ttl_ms, now_ms)
         return as_blind(kind) if request.context is None else kind, expiry_ms
 
-    def _lifetime_to_keep(self, record: Record | None, seen: Context) -> KeptLifetime:
+    def _lifetime_to_keep(self, record: Record | None, seen: Context) -> KeptExpiry:
         """If this store lacks what the writer has seen, the lifetime that the writer has read is the better one."""
         if record is None or not descends(record.clock, seen.clock):
-            return KeptLifetime()
+            return KeptExpiry()
         return lifetime_to_keep(record, self._clock.wall_ms())
 
     def _add_keeping(
@@ -276,14 +277,17 @@ class NewVersions:
         name: int,
         seen: Context,
         put: PutRequest,
-        kept: KeptLifetime,
+        kept: KeptExpiry,
         ttl_ms: int,
         lww: bool,
         rules: Rules,
     ) -> Coordinated:
         own = kept.expiry_ms >= 0
         expiry_ms = kept.expiry_ms if own else self._clock.wall_ms() + ttl_ms if ttl_ms else 0
-        kind, cells = kept.kind(expiry_ms, own, False), seen.clock if lww and found[0] and found[0].cells else None
+        kind, elements = (
+            kept.kind(expiry_ms, own, False),
+            seen.clock if lww and found[0] and found[0].elements else None,
+        )
         made = self._add(
             found,
             name,
@@ -295,14 +299,14 @@ class NewVersions:
             expiry_ms,
             put.operation,
             put.repeated,
-            cells,
+            elements,
             rules,
         )
         return _with_origin(made, kept.stamped_origin())
 
     def _checked(self, record: Record | None, seen: Context, last_write_wins: bool) -> Context:
         """The context with which a put is made. Raises `CallerError`."""
-        if seen.marks or (record is not None and record.cells):
+        if seen.marks or (record is not None and record.elements):
             self._refuse_inexact(record, seen)
         return with_puts_read(record, seen, self._clock.wall_ms(), last_write_wins)
 
@@ -329,7 +333,7 @@ class NewVersions:
             event, marker = self._gone_on(named, marker, context_of(record).time, record.clock)
             record = sync(record, Record({done.actor: done.counter, event.actor: event.counter}, [event]))
             done = event
-        if seen is None and not record.cells:
+        if seen is None and not record.elements:
             result = PutResult(client_context(record, name), len(unbeaten(record.siblings)))
         else:
             result = _result_of_retry(record, seen, done, name)
@@ -347,12 +351,12 @@ class NewVersions:
         expiry_ms: int,
         operation: int,
         repeated: bool,
-        keeps_cells: VersionVector | None,
+        keeps_elements: VersionVector | None,
         rules: Rules = HEALTHY,
     ) -> Coordinated:
         """Add an event of this store to the record that was `found`, for a writer that has seen `seen`.
 
-        `keeps_cells`: if it replaces all siblings, but only the cells that this covers.
+        `keeps_elements`: if it replaces all siblings, but only the elements that this covers.
         """
         record, marker, previous_digest = found
         context = here = context_of(record)
@@ -364,13 +368,13 @@ class NewVersions:
                 previous_digest = NO_PREVIOUS
                 vouched = vouched and remembers(marker, here.clock, seen.clock)
             context = join_contexts(here, seen) if replaces_all else seen
-        replaced = context.clock if keeps_cells is None else keeps_cells
+        replaced = context.clock if keeps_elements is None else keeps_elements
         now_ms, unread = self._clock.wall_ms(), []
         if since and record is not None and not replaces_all:
             unread = with_room(strings_before(record, since), record, len(value), now_ms, rules)
         free = clock_before(unread, replaced) if unread else replaced
         actor, marker = self._actor_of_put(
-            record, marker if vouched else 0, None if replaces_all and keeps_cells is None else free
+            record, marker if vouched else 0, None if replaces_all and keeps_elements is None else free
         )
         time = self._hybrid_clock.tick(now_ms, max(here.time, context.time))
         if kind == TOMBSTONE and expiry_ms and not replaces_all:
@@ -380,21 +384,21 @@ class NewVersions:
         new = update(read, context, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
         dot = (actor, new.clock[actor])
         new = new if rules is HEALTHY else _without_old_retries(new, dot, now_ms, rules)
-        if record is not None and keeps_cells is not None:
-            new = Record(new.clock, new.siblings, unseen_cells(record.cells, replaced))
+        if record is not None and keeps_elements is not None:
+            new = Record(new.clock, new.siblings, unseen_elements(record.elements, replaced))
         if since and record is not None:
             new = with_unread(new, record, since, unread, dot, now_ms, rules)
         new = self._with_marks(record, new, context, dot, time)
-        if len(new.siblings) == 1 and not new.cells:
+        if len(new.siblings) == 1 and not new.elements:
             return PutResult(client_context(new, name), 1), encode_record(new), marker, previous_digest, replaces_all
         result = _result_beside_others(record, new, actor, replaced, name, since)
         return result, encode_record(new), marker, previous_digest, replaces_all
 
     def _with_marks(self, record: Record | None, new: Record, context: Context, dot: Dot, time: int) -> Record:
         """`new`, with marks for the sums that its event has reset in `record`."""
-        before = () if record is None else record.cells
+        before = () if record is None else record.elements
         if before or context.marks:
-            return Record(new.clock, new.siblings, with_marks(before, new.cells, context.marks, dot, time))
+            return Record(new.clock, new.siblings, with_marks(before, new.elements, context.marks, dot, time))
         return new
 
     def _timed(self, ended: tuple[int, ...]) -> tuple[int, ...]:
@@ -420,7 +424,7 @@ class NewVersions:
         sent = decode_record(body)
         own, name = sent.siblings[0], key_hash(key)
         here = record if record is not None else sent
-        kept = unseen_cells(sent.cells, {})
+        kept = unseen_elements(sent.elements, {})
         if own.operation in told.ended or lists_as_ended(here, own.operation):
             raise CallerError(_ENDED_MEANWHILE)
         seen = join_contexts(context_of(sent, name), told)
@@ -434,7 +438,7 @@ class NewVersions:
         if is_taken and event is not None:
             raise CallerError(_TAKEN)
         if event is not None:
-            cells = sent.cells
+            elements = sent.elements
             marks = told.marks
             may_lose = (
                 event.time <= told.time or self._view.bucket_of(key).converting
@@ -444,22 +448,22 @@ class NewVersions:
                 after = max(event.time, told.time, context_of(here).time)
                 event, marker = self._gone_on(event, marker, after, here.clock)
                 seen = replace(seen, clock={**seen.clock, event.actor: event.counter}, time=event.time)
-                cells = with_marks(cells, kept, marks, event.dot, event.time) if marks else cells
-            new = sync(here, Record({**seen.clock, event.actor: event.counter}, [event], cells))
+                elements = with_marks(elements, kept, marks, event.dot, event.time) if marks else elements
+            new = sync(here, Record({**seen.clock, event.actor: event.counter}, [event], elements))
         else:
             # It has been replaced here. What it had to replace goes with it, unless that is later than all there is.
-            new = sync(here, Record(seen.clock, [], sent.cells))
-            has_lost = _has_lost(here, new, told, last_write_wins)  # Later changes of cells then stay.
-            if has_lost or context_of(here).time <= told.time or not (new.siblings or new.cells):
+            new = sync(here, Record(seen.clock, [], sent.elements))
+            has_lost = _has_lost(here, new, told, last_write_wins)  # Later changes of elements then stay.
+            if has_lost or context_of(here).time <= told.time or not (new.siblings or new.elements):
                 if not is_taken:
                     return Redo(own, seen, before_each(kept, seen.clock) if kept or has_lost else None)
-                if len(unbeaten(here.siblings)) > 1 or has_names(here.cells) or not descends(here.clock, told.clock):
+                if len(unbeaten(here.siblings)) > 1 or has_names(here.elements) or not descends(here.clock, told.clock):
                     raise CallerError(_TAKEN)
                 new = here  # The taker has replaced all that this put had to.
         if last_write_wins:
             new = resolve_last_write_wins(new, True)
         operations = operations_of([one for one in new.siblings if one.operation == own.operation])
-        clock, marks = before_each(kept, seen.clock), resets_in(new.cells)
+        clock, marks = before_each(kept, seen.clock), resets_in(new.elements)
         seen = Context(clock, seen.time, seen.key_hash, seen.ended, marks, (own.actor,), operations)
         return PutResult(seen, len(unbeaten(new.siblings))), encode_record(new), marker, NO_PREVIOUS, False
 
@@ -476,7 +480,8 @@ class NewVersions:
         """`event` of a put from here as one that is later than `after`, and the marker beside it.
 
         It has the next number of its put if this store can vouch for that: not if the event is another node's, which
-        the client had asked first; and not if its actor has changed cells since, of which the later events are `known`.
+        the client had asked first; and not if its actor has changed elements since, of which the later events are
+        `known`.
         """
         actor, counter = event.actor, event.counter + 1
         vouched = vouches(marker, self._epochs.floor, self._member)
@@ -489,7 +494,7 @@ class NewVersions:
         time = self._hybrid_clock.tick(self._clock.wall_ms(), after)
         return replace(event, actor=actor, counter=counter, time=time), marker
 
-    def change_cells(
+    def change_elements(
         self,
         found: Previous,
         requests: Sequence[tuple[Change, ...]],

@@ -1,13 +1,13 @@
 """The record: what a replica stores and sends for one key.
 
-A record is a dotted version vector set: the siblings, each with its dot, and one version vector (`clock`)
-that covers every event this record has ever heard of. An event that the clock covers and that is not among the
-siblings has been overwritten. Records are immutable values; `quorate.core.causality` has the operations.
+A record is a dotted version vector set: the siblings, each with its dot, and one version vector (`clock`) that covers
+every event this record has ever heard of. An event that the clock covers and that is not among the siblings has been
+overwritten. Records are immutable values; `quorate.core.causality` has the operations.
 
 Invariants (`decode_record` refuses what breaks the first, `check` asserts them all):
 - siblings have an actor each, and are in the order of their dots. A sibling is the last event of its actor that the
-  clock covers, unless there are cells, or were. Siblings from data format 1 may share an actor, except in the encoding
-  (`compat.format_1.aliases`);
+  clock covers, unless there are elements, or were. Siblings from data format 1 may share an actor, except in the
+  encoding (`compat.format_1.aliases`);
 - an event's HLC time is greater than that of every event in its causal past, so last-write-wins never contradicts
   causality, and its merge is associative;
 - the encoding is canonical: equal records have equal bytes, so a hash of the bytes is the record's digest.
@@ -24,15 +24,15 @@ from quorate.compat.format_1.aliases import alias_of, aliased, restore_actors
 from quorate.dynamo.versions.record_types import (
     BY_BUCKET,
     EMPTY_CONTEXT,
+    EXPIRY_CHANGED,
     KIND_MAX,
-    LIFETIME_CHANGED,
     TOMBSTONE,
     VALUE,
     Actor,
-    Cell,
-    Cells,
     Context,
     Dot,
+    Element,
+    Elements,
     Record,
     Sibling,
     VersionVector,
@@ -41,15 +41,15 @@ from quorate.dynamo.versions.record_types import (
 __all__ = [
     "BY_BUCKET",
     "EMPTY_CONTEXT",
+    "EXPIRY_CHANGED",
     "KIND_MAX",
-    "LIFETIME_CHANGED",
     "TOMBSTONE",
     "VALUE",
     "Actor",
-    "Cell",
-    "Cells",
     "Context",
     "Dot",
+    "Element",
+    "Elements",
     "Record",
     "Sibling",
     "VersionVector",
@@ -70,11 +70,11 @@ def encode_record(record: Record) -> bytes:
     clock = record.clock
     if len(clock) > 1 and not in_order(clock):
         clock = dict(sorted(clock.items()))
-        record = Record(clock, record.siblings, record.cells)
+        record = Record(clock, record.siblings, record.elements)
     siblings = record.siblings
     encoded = aliased(clock, siblings)
     if encoded is not siblings:
-        record = Record(clock, encoded, record.cells)
+        record = Record(clock, encoded, record.elements)
     return _encode(record)
 
 
@@ -107,25 +107,25 @@ def refuse_contradictions(record: Record) -> None:
         if actor <= last or clock.get(actor, 0) < sibling.counter:
             raise msgspec.DecodeError("no record: its siblings do not fit its clock")
         last = actor
-    cells = record.cells
-    if cells and not _are_in_order(cells, clock):
+    elements = record.elements
+    if elements and not _are_in_order(elements, clock):
         raise msgspec.DecodeError("no record: its cells do not fit its clock")
 
 
-def _are_in_order(cells: Cells, clock: VersionVector) -> bool:
+def _are_in_order(elements: Elements, clock: VersionVector) -> bool:
     """Nearly all have names of their own, and then their dots need not be compared. Every replica does this with every
     write, so it counts."""
     last_name, last = b"", None
     last_actor = known = 0
-    for cell in cells:
-        name, actor = cell.name, cell.actor
-        if last is not None and name <= last_name and (name < last_name or cell.dot <= last.dot):
+    for element in elements:
+        name, actor = element.name, element.actor
+        if last is not None and name <= last_name and (name < last_name or element.dot <= last.dot):
             return False
         if actor != last_actor:
             last_actor, known = actor, clock.get(actor, 0)
-        if known < cell.counter:
+        if known < element.counter:
             return False
-        last_name, last = name, cell
+        last_name, last = name, element
     return True
 
 
@@ -144,6 +144,6 @@ def check(record: Record) -> None:
     for actor, counter in dots:
         assert 1 <= counter <= record.clock.get(actor, 0), "the clock covers each sibling"
         is_last = counter == record.clock[actor] or alias_of(actor, counter) in record.clock
-        assert record.cells or is_last, "a sibling is the last event of its actor"
-    assert _are_in_order(record.cells, record.clock), "cells are ordered by name and dot, and the clock covers them"
+        assert record.elements or is_last, "a sibling is the last event of its actor"
+    assert _are_in_order(record.elements, record.clock), "cells are ordered by name and dot, and the clock covers them"
     assert all(counter >= 1 for counter in record.clock.values())

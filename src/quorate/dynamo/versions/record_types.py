@@ -13,11 +13,11 @@ import msgspec
 from msgspec import Meta
 
 from quorate.base.limits import (
-    CELL_NAME_BYTES_MAX,
-    CELLS_MAX,
-    COMMIT_MARKS_MAX,
+    COMMIT_RECORDS_MAX,
     CONTENT_TYPE_BYTES_MAX,
     CONTEXT_ENTRIES_MAX,
+    ELEMENT_NAME_BYTES_MAX,
+    ELEMENTS_MAX,
     ENDED_CEILING,
     ENDED_MAX,
     READ_OPERATIONS_MIN,
@@ -40,7 +40,7 @@ VersionVector = dict[Actor, Counter]
 Operations = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_MAX + READ_OPERATIONS_MIN)]
 """Clients' operation ids."""
 Ended = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_CEILING)]
-Ending = tuple[Hash, Actor, Counter, Count]
+DeduplicationEntry = tuple[Hash, Actor, Counter, Count]
 """An operation, and the dot and time of a write that lists it as ended (`node.retries.deduplication`)."""
 
 VALUE: Final = 0
@@ -49,8 +49,8 @@ BLIND: Final = 1
 """Added to the `kind` of a value that was written without a context. Never to `VALUE` itself."""
 BY_BUCKET: Final = 2
 """In the `kind` of a value whose expiry comes from the bucket's `ttl`; added again if a shorter `ttl` replaces it. It
- can stand beside `LIFETIME_CHANGED`, which then counts the changes of the value's origin."""
-LIFETIME_CHANGED: Final = 1 << 8
+ can stand beside `EXPIRY_CHANGED`, which then counts the changes of the value's origin."""
+EXPIRY_CHANGED: Final = 1 << 8
 """What each change of a value's lifetime adds to its `kind`: of two copies, the one with the later change counts."""
 KIND_MAX: Final = 1 << 62
 """No value's lifetime was changed so often."""
@@ -67,7 +67,7 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     content_type: Annotated[str, Meta(max_length=CONTENT_TYPE_BYTES_MAX)] = ""
     """Empty means application/octet-stream."""
     kind: Annotated[int, Meta(ge=0, le=KIND_MAX)] = VALUE
-    """`TOMBSTONE`, or a value: `VALUE` or `BY_BUCKET`, `LIFETIME_CHANGED` for each change by a command, and `BLIND`."""
+    """`TOMBSTONE`, or a value: `VALUE` or `BY_BUCKET`, `EXPIRY_CHANGED` for each change by a command, and `BLIND`."""
     expiry_ms: Count = 0
     """Unix milliseconds after which the value counts as deleted; 0: never. Of a tombstone: when it was written, if its
     `time` is backdated (`node.buckets.conversion_rules`)."""
@@ -97,25 +97,25 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
         return self.ended + self.deleted if self.kind == TOMBSTONE else self.ended
 
 
-CellName = Annotated[bytes, Meta(max_length=1 + CELL_NAME_BYTES_MAX)]
-"""The type that a cell belongs to, as one byte, and its name there (`node.crdt.elements`)."""
+ElementName = Annotated[bytes, Meta(max_length=1 + ELEMENT_NAME_BYTES_MAX)]
+"""The type that an element belongs to, as one byte, and its name there (`node.crdt.elements`)."""
 
-CellValue = Body | Amount | None
-"""What a change can put into a cell."""
+ElementValue = Body | Amount | None
+"""What a change can put into an element."""
 
 
 class Sum(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
-    """What one actor has added to a cell since it last saw a reset (`node.crdt.sums`)."""
+    """What one actor has added to an element since it last saw a reset (`node.crdt.sums`)."""
 
     run: Count
-    """The counter of the event that began it. A plain number in a cell is a sum with run 0."""
+    """The counter of the event that began it. A plain number in an element is a sum with run 0."""
     amount: Amount
 
 
 class Mark(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
     """How much of a `Sum` a write has seen."""
 
-    name: CellName
+    name: ElementName
     actor: Actor
     run: Count
     counter: Counter
@@ -126,7 +126,7 @@ class Mark(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
     """False: a checkpoint, which counts only when that increment has expired."""
 
 
-class Lifetime(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
+class Expiry(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
     """When a generation of a key begins and ends (`node.expiry.key_epochs`)."""
 
     since: Count
@@ -136,14 +136,14 @@ class Lifetime(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
     own: bool = False
     """A command has set it, not the bucket."""
     keeps_expired: bool = False
-    """The record may hold cells from before `since`."""
+    """The record may hold elements from before `since`."""
 
 
 PageId = Annotated[bytes, Meta(min_length=16, max_length=16)]
 
 
 class Paged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
-    """Stands for all cells of one type, which lie in pages (`node.pages.layout`)."""
+    """Stands for all elements of one type, which lie in pages (`node.pages.layout`)."""
 
     root: PageId
     order: Annotated[bytes, Meta(max_length=16)]
@@ -152,9 +152,9 @@ class Paged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
     """Of members."""
     size_bytes: Count
     oldest: Count
-    """The HLC time of the oldest cell."""
+    """The HLC time of the oldest element."""
     writers: Annotated[tuple[tuple[Actor, Count, Count], ...], Meta(max_length=1 << 20)]
-    """Each actor that has cells here, how many, and how many of them are sums."""
+    """Each actor that has elements here, how many, and how many of them are sums."""
     fanout: Annotated[int, Meta(ge=2, le=1_024)]
     """The average number of rows in a page."""
 
@@ -184,14 +184,14 @@ class MarkTree(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=6):
     """As a mark's."""
 
 
-UnpagedValue = CellValue | Sum | MarkedSum | Mark | Lifetime
+UnpagedValue = ElementValue | Sum | MarkedSum | Mark | Expiry
 StoredValue = UnpagedValue | Paged | MarkTree
 
 
-class Cell(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """What one event has left in one cell of a typed value: a hash's field, a set's member, a partial sum."""
+class Element(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """What one event has left in one element of a typed value: a hash's field, a set's member, a partial sum."""
 
-    name: CellName
+    name: ElementName
     actor: Actor
     counter: Counter
     time: Count
@@ -204,19 +204,19 @@ class Cell(msgspec.Struct, array_like=True, frozen=True, gc=False):
         return (self.actor, self.counter)
 
 
-Cells = tuple[Cell, ...]
+Elements = tuple[Element, ...]
 
 
 class Record(msgspec.Struct, array_like=True, frozen=True, gc=False):
     clock: VersionVector
     siblings: list[Sibling]
     """Of the value as a whole, tombstones included."""
-    cells: Cells = ()
+    elements: Elements = ()
     """In the order of their names, then dots; several of one name are concurrent."""
 
 
 class RecordHead(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A record without its cells, which a decoder then skips."""
+    """A record without its elements, which a decoder then skips."""
 
     clock: msgspec.Raw
     siblings: list[Sibling]
@@ -279,7 +279,7 @@ class Intent(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """An encoded `PutRequest`. Empty: the key was only read."""
 
 
-class CommitMark(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class CommitRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """In a primary: the transaction is committed, and these keys may still have its intents."""
 
     transaction: Hash
@@ -290,7 +290,7 @@ class Pending(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """What unfinished transactions keep in a register."""
 
     intent: Intent | None = None
-    marks: Annotated[tuple[CommitMark, ...], Meta(max_length=COMMIT_MARKS_MAX)] = ()
+    marks: Annotated[tuple[CommitRecord, ...], Meta(max_length=COMMIT_RECORDS_MAX)] = ()
 
 
 class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -303,7 +303,7 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
     intent: Intent | None = None
     keys: tuple[KeyName, ...] = ()
     """The written keys other than the primary: for the mark. A `GUARD` names the primary."""
-    finished: Annotated[tuple[Hash, ...], Meta(max_length=COMMIT_MARKS_MAX)] = ()
+    finished: Annotated[tuple[Hash, ...], Meta(max_length=COMMIT_RECORDS_MAX)] = ()
     """The transactions whose marks are to be removed."""
     lease_ms: WaitMs = 0
     """Of a turn. In an `APPLY`: its sender sees to the sync after about this time."""
@@ -329,7 +329,7 @@ class Register(Record, frozen=True):
     """It is not encoded while it is 0."""
 
 
-CONTEXT_MARKS_MAX: Final = 4 * CELLS_MAX
+CONTEXT_MARKS_MAX: Final = 4 * ELEMENTS_MAX
 PARTIAL: Final = Mark(b"", 1, 0, 1, 0, 0, False)
 """Among the marks of a context: some totals are missing. It has the form of a checkpoint."""
 
@@ -351,9 +351,9 @@ class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
     operations: Operations = ()
     """The operation ids of those siblings. A write with this context also ends their other attempts."""
     since: Count = 0
-    """Of a key with cells: what was written before this HLC time had expired, and stays (`node.expiry.unread`)."""
+    """Of a key with elements: what was written before this HLC time had expired, and stays (`node.expiry.unread`)."""
     unread: Annotated[tuple[Actor, ...], Meta(max_length=CONTEXT_ENTRIES_MAX)] = ()
-    """Of a key without cells: the actors whose last values had expired, and stay."""
+    """Of a key without elements: the actors whose last values had expired, and stay."""
 
 
 EMPTY_CONTEXT: Final = Context({}, 0)

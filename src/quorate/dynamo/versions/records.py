@@ -31,7 +31,7 @@ from quorate.node.pages.conflicts import contest_if_paged
 from quorate.node.pages.layout import is_paged
 from quorate.node.pages.replica.store import PageStore
 from quorate.node.retries.deduplication import has_list, siblings_in
-from quorate.node.retries.deduplication_store import EndingStore
+from quorate.node.retries.deduplication_store import DeduplicationStore
 from quorate.node.retries.recent_operations import RecentOperations
 from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.envelope import digest_of, pack, unpack
@@ -75,7 +75,7 @@ class RecordStore:
         count: Callable[[str], None],
         recent: RecentOperations,
         pages: PageStore,
-        endings: EndingStore,
+        endings: DeduplicationStore,
     ) -> None:
         self._endings = endings
         self.pages = pages
@@ -196,7 +196,7 @@ class RecordStore:
             self._endings.note(key, old, new)
 
     def take_next(self, key: bytes, body: bytes, previous_digest: int) -> bool:
-        """Queue a peer's record if it has no cells and directly follows the local one. False: it needs `merge`.
+        """Queue a peer's record if it has no elements and directly follows the local one. False: it needs `merge`.
 
         Raises `PeerError`.
         """
@@ -207,7 +207,7 @@ class RecordStore:
         if previous_digest != (ABSENT_DIGEST if stored is None else stored[0]):
             return False
         theirs = record_of_peer(body)
-        if theirs.cells:
+        if theirs.elements:
             return False
         self.recent.note_siblings(key, theirs)
         self.note_endings(key, theirs)
@@ -253,7 +253,7 @@ class RecordStore:
             self._note_merged(key, None, theirs or record_of_peer(body))
             self.write(key, body, 0, synced, callback, argument, ABSENT_DIGEST)
             return
-        if may_wait and theirs is not None and theirs.cells:
+        if may_wait and theirs is not None and theirs.elements:
             self.pages.require_short_merge(key, theirs)
         self._merge_into(
             stored,
@@ -291,13 +291,13 @@ class RecordStore:
         if mine is None:
             self.write(key, body, 0, synced, callback, argument, replaced)
             return
-        merged = self.pages.synced(key, mine, theirs) if mine.cells or theirs.cells else sync(mine, theirs)
+        merged = self.pages.synced(key, mine, theirs) if mine.elements or theirs.elements else sync(mine, theirs)
         if last_write_wins:
             merged = resolve_last_write_wins(merged, True)
         merged = self._endings.applied(key, merged, last_write_wins)
         self._endings.note(key, mine, merged)
         if contested is not None:
-            known_before = self.arrivals.known_before(key, theirs) if mine.cells else None
+            known_before = self.arrivals.known_before(key, theirs) if mine.elements else None
             found = told(flags, theirs, merged, mine_body, last_write_wins, mine, known_before)
             if found is not None:
                 callback, argument = contested, (argument, contest_if_paged(key, merged, flags, found))

@@ -9,7 +9,7 @@ from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.errors import StorageError
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.hints.store import HintStore
 from quorate.dynamo.repair.trees import Trees
 from quorate.dynamo.ring.view import BucketView, ClusterView
@@ -21,7 +21,7 @@ from quorate.node.buckets.lone_spans import LoneSpans
 from quorate.node.consensus.register_store import RegisterStore
 from quorate.node.leases.completion_store import ReceiptStore
 from quorate.node.pages.replica.store import PageStore
-from quorate.node.retries.deduplication_store import EndingStore
+from quorate.node.retries.deduplication_store import DeduplicationStore
 from quorate.node.retries.recent_operations import RecentOperations
 from quorate.node.tombstones.stamp_store import StampStore
 from quorate.node.transactions.emptied_note import EmptiedNote
@@ -58,7 +58,7 @@ class Storage:
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
         background: BackgroundAdmission,
         on_failure: Callable[[StorageError], None],
@@ -77,7 +77,7 @@ class Storage:
             background=background,
             clock=clock,
             scheduler=ports.scheduler,
-            fenced=lambda: fence.broken,
+            fenced=lambda: read_only_mode.broken,
             forget=self.cache.forget,
             count=ports.count,
         )
@@ -94,7 +94,7 @@ class Storage:
     def _open_records(self, ports: Ports, view: ClusterView) -> None:
         engine, clock, options, is_empty = ports.engine, ports.clock, ports.options, self.began_empty
         self.pages = PageStore(self.commits, clock, ports.count)
-        self.endings = EndingStore(engine, self.commits)
+        self.endings = DeduplicationStore(engine, self.commits)
         self.records = RecordStore(
             pages=self.pages,
             endings=self.endings,
@@ -130,5 +130,5 @@ class Storage:
             self.records.merge(key, body, bucket.last_write_wins, bucket.synced, callback, argument)
 
     def discards(self, key: bytes) -> bool:
-        """True if the record under `key` belongs to a dropped bucket generation, and is not repaired any more."""
+        """True if the record under `key` belongs to a dropped bucket epoch, and is not repaired any more."""
         return self._view.discards(key)

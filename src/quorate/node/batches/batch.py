@@ -18,7 +18,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from quorate.base.errors import PeerError
-from quorate.dynamo.quorum.messages import Contested, ReadReply, WriteReply
+from quorate.dynamo.quorum.messages import Conflict, ReadReply, WriteReply
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.net.messages import Status
@@ -59,7 +59,7 @@ class Batched:
 class Batch:
     """What batches of gets and of puts have in common."""
 
-    reply_kinds: ClassVar[tuple[type, ...]] = (ReadBatchReply, WriteBatchReply, ReadReply, WriteReply, Contested)
+    reply_kinds: ClassVar[tuple[type, ...]] = (ReadBatchReply, WriteBatchReply, ReadReply, WriteReply, Conflict)
 
     def __init__(self, coordinator: Coordinator, read: bool, members: tuple[int, ...], needed: int) -> None:
         """`members`: the other replicas to ask. `needed`: the quorum, which includes this node."""

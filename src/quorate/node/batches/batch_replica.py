@@ -11,10 +11,10 @@ from typing import Final
 from quorate.base.errors import StorageError
 from quorate.base.keyspace import is_storage_key
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
 from quorate.dynamo.quorum.messages import FLAG_FSYNC, FLAG_REGISTER, Read, Write
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
 from quorate.net.dispatch import Dispatch, Handler
@@ -29,14 +29,20 @@ class BatchReplica:
     """Handlers of `ReadBatch` and `WriteBatch`."""
 
     def __init__(
-        self, ports: Ports, fence: Fence, view: ClusterView, dispatch: Dispatch, storage: Storage, filling: Filling
+        self,
+        ports: Ports,
+        read_only_mode: ReadOnlyMode,
+        view: ClusterView,
+        dispatch: Dispatch,
+        storage: Storage,
+        bootstrap: Bootstrap,
     ) -> None:
         self._send = ports.transport.send
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._dispatch = dispatch
         self._storage = storage
-        self._filling = filling
+        self._bootstrap = bootstrap
         self._partitions = view.ring.partitions
 
     def handlers(self) -> dict[type, Handler]:
@@ -49,7 +55,7 @@ class BatchReplica:
         }
 
     def _serves(self, ring_version: int) -> bool:
-        return ring_version == self._view.version and self._view.serves and not self._filling.held_back
+        return ring_version == self._view.version and self._view.serves and not self._bootstrap.held_back
 
     def on_reads(self, member: int, message: ReadBatch, age_ms: float) -> None:
         number, remaining_ms, version = message.id, message.remaining_ms, message.ring_version
@@ -63,7 +69,7 @@ class BatchReplica:
 
     def _holds(self, key: bytes, digest: int) -> bool:
         """True if this replica can vouch for its record of `key`, and the record has this digest."""
-        if self._filling.may_lack_writes(key) or key in self._storage.registers.syncing:
+        if self._bootstrap.may_lack_writes(key) or key in self._storage.registers.syncing:
             return False
         try:
             stored = self._storage.records.read_written(key)
@@ -83,9 +89,13 @@ class BatchReplica:
         self._storage.commits.wait(False, self._committed, (member, number, apart))
 
     def _is_usual(self, key: bytes, flags: int) -> bool:
-        if self._fence.reason or flags & (FLAG_FSYNC | FLAG_REGISTER) or not is_storage_key(key, self._partitions):
+        if (
+            self._read_only_mode.reason
+            or flags & (FLAG_FSYNC | FLAG_REGISTER)
+            or not is_storage_key(key, self._partitions)
+        ):
             return False
-        return not self._view.is_retired(key) and not self._filling.may_lack_writes(key)
+        return not self._view.is_retired(key) and not self._bootstrap.may_lack_writes(key)
 
     def _committed(self, origin: tuple[int, int, list[int]], durable: bool) -> None:
         member, number, apart = origin

@@ -95,7 +95,7 @@ class GetBatches:
         self._count += 1
         if self._count < self._requests_min and self._count_before < self._requests_min:
             return False
-        if timeout_ms <= self._timeout_min_ms or coordinator.filling.may_lack_writes(key):
+        if timeout_ms <= self._timeout_min_ms or coordinator.bootstrap.may_lack_writes(key):
             return False
         get = BatchedGet(bucket, placement, key, timeout_ms, reply)
         if not self._read_here(get):

@@ -132,7 +132,7 @@ class PutBatches:
             return False
         if not placement.coordinates or placement.sides or placement.far or put.timeout_ms <= self._timeout_min_ms:
             return False
-        if not plan.direct or plan.hinted or plan.homes_without_fallback:
+        if not plan.direct or plan.hinted or plan.replicas_without_fallback:
             return False
         self._follow_commits()
         self._count += 1

@@ -38,7 +38,7 @@ from quorate.net.waits import Wait, answers, pause, run
 from quorate.node.buckets.bucket_epochs import UNUSED
 from quorate.node.buckets.bucket_survey import Survey, survey
 from quorate.node.buckets.table_names import is_for_tables
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import StandingAsk
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.advance import Quorum
@@ -79,7 +79,7 @@ class BucketChanges:
         ports: Ports,
         view: ClusterView,
         peers: Peers,
-        rings: RingKeeper,
+        rings: CurrentRing,
         decisions: RingDecisions,
         replica: Replica,
         hints: HintStore,
@@ -156,7 +156,7 @@ class BucketChanges:
         if lost is None or not lost.emptied:
             return None
         present = self._view.metadata
-        if not moves_any(before, after, present.bucket_generations, lost.exposure(present).names, lost.version):
+        if not moves_any(before, after, present.bucket_epochs, lost.exposure(present).names, lost.version):
             return None
         return Failure("caller", f"nothing was changed: {lost.notice(present)}")
 

@@ -1,6 +1,6 @@
-"""Bucket generations: the ring maps a bucket's name to an id, so one decision deletes or replaces all its keys.
+"""Bucket epochs: the ring maps a bucket's name to an id, so one decision deletes or replaces all its keys.
 
-Records are stored under the name and the id (`base.keyspace.stored_bucket`). Every bucket begins in bucket generation
+Records are stored under the name and the id (`base.keyspace.stored_bucket`). Every bucket begins in bucket epoch
 0, which is stored under the name alone. A new id is the version of the ring that introduces it, so none is used twice.
 
     live      clients read and write it
@@ -25,7 +25,7 @@ from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
-from quorate.base.keyspace import ALL_BUCKETS, bucket_generation_of, bucket_name, stored_bucket
+from quorate.base.keyspace import ALL_BUCKETS, bucket_epoch_of, bucket_name, stored_bucket
 from quorate.base.ranges import Bucket, Count
 
 ENTRIES_MAX: Final = 20_000
@@ -35,7 +35,7 @@ NOT_STAGED: Final = "the load was cancelled: the bucket was deleted, or another 
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):
-    """The bucket generations of one bucket."""
+    """The bucket epochs of one bucket."""
 
     live: Count = 0
     previous: Count | None = None
@@ -47,7 +47,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
         return [number for number in (self.live, self.previous, self.staged) if number is not None]
 
 
-class BucketGenerations(msgspec.Struct, frozen=True):
+class BucketEpochs(msgspec.Struct, frozen=True):
     """In the changes, `version` is that of the ring which they lead to, and `ALL_BUCKETS` names every bucket. They
     raise `CallerError`."""
 
@@ -76,16 +76,16 @@ class BucketGenerations(msgspec.Struct, frozen=True):
         return self.live(bucket_name(bucket)) if self.is_retired(bucket) else bucket
 
     def is_live(self, stored: bytes) -> bool:
-        return self.entry(bucket_name(stored)).live == bucket_generation_of(stored)
+        return self.entry(bucket_name(stored)).live == bucket_epoch_of(stored)
 
     def is_retired(self, stored: bytes) -> bool:
         """True if it is neither live nor staged."""
         entry = self.entry(bucket_name(stored))
-        return bucket_generation_of(stored) not in (entry.live, entry.staged)
+        return bucket_epoch_of(stored) not in (entry.live, entry.staged)
 
     def is_dropped(self, stored: bytes) -> bool:
         """An id above the entry's last change is not: it comes from a forked ring, which is about to be merged."""
-        entry, number = self.entry(bucket_name(stored)), bucket_generation_of(stored)
+        entry, number = self.entry(bucket_name(stored)), bucket_epoch_of(stored)
         return number <= max(entry.changed, self.freed or 0) and number not in (
             entry.live,
             entry.previous,
@@ -96,18 +96,18 @@ class BucketGenerations(msgspec.Struct, frozen=True):
         return self.closed is not UNSET and bucket_name(stored) in self.closed
 
     def keeps_several(self, name: bytes) -> bool:
-        """True if the bucket has a previous or a staged bucket generation."""
+        """True if the bucket has a previous or a staged bucket epoch."""
         entries = [self.entry(name), *(self.buckets.values() if name == ALL_BUCKETS else ())]
         return any(entry.previous is not None or entry.staged is not None for entry in entries)
 
-    def deleted(self, names: Sequence[bytes], version: int, spared: Collection[bytes] = ()) -> BucketGenerations:
-        """These buckets begin anew, and all their bucket generations are dropped. `spared` ones stay as they are."""
+    def deleted(self, names: Sequence[bytes], version: int, spared: Collection[bytes] = ()) -> BucketEpochs:
+        """These buckets begin anew, and all their bucket epochs are dropped. `spared` ones stay as they are."""
         empty = Entry(version, changed=version)
         if ALL_BUCKETS in names:
             return self._with(empty, {name: self.entry(name) for name in spared}, version)
         return self._with(self.shared, {**self.buckets, **dict.fromkeys(names, empty)}, version)
 
-    def flushed(self, names: Sequence[bytes], version: int, spared: Collection[bytes] = ()) -> BucketGenerations:
+    def flushed(self, names: Sequence[bytes], version: int, spared: Collection[bytes] = ()) -> BucketEpochs:
         """As `deleted`, but for clients: a load that is under way and the keys for a rollback stay."""
 
         def emptied(entry: Entry) -> Entry:
@@ -118,15 +118,15 @@ class BucketGenerations(msgspec.Struct, frozen=True):
         entries = {name: emptied(entry) for name, entry in self.buckets.items()}
         return self._with(emptied(self.shared), entries | {name: self.entry(name) for name in spared}, version)
 
-    def with_staged(self, name: bytes, version: int) -> BucketGenerations:
-        """An empty bucket generation is staged, with the id `version`. It replaces one that was staged before."""
+    def with_staged(self, name: bytes, version: int) -> BucketEpochs:
+        """An empty bucket epoch is staged, with the id `version`. It replaces one that was staged before."""
         return self._each(name, version, lambda entry: replace(entry, staged=version))
 
-    def without_staged(self, name: bytes, staged: int, version: int) -> BucketGenerations:
+    def without_staged(self, name: bytes, staged: int, version: int) -> BucketEpochs:
         return self._each(name, version, lambda entry: replace(entry, staged=None) if entry.staged == staged else entry)
 
-    def swapped_in(self, name: bytes, staged: int, version: int) -> BucketGenerations:
-        """The staged bucket generation becomes live, and the live one becomes the previous."""
+    def swapped_in(self, name: bytes, staged: int, version: int) -> BucketEpochs:
+        """The staged bucket epoch becomes live, and the live one becomes the previous."""
 
         def swap(entry: Entry) -> Entry:
             if entry.staged != staged:
@@ -135,8 +135,8 @@ class BucketGenerations(msgspec.Struct, frozen=True):
 
         return replace(self._each(name, version, swap), swapped=version)
 
-    def rolled_back(self, name: bytes, version: int) -> BucketGenerations:
-        """The live and the previous bucket generation change places. Of all buckets, those do that were swapped in
+    def rolled_back(self, name: bytes, version: int) -> BucketEpochs:
+        """The live and the previous bucket epoch change places. Of all buckets, those do that were swapped in
         together, and have not been deleted or replaced since."""
         named = self.entry(name)
         if named.previous is None:
@@ -153,10 +153,10 @@ class BucketGenerations(msgspec.Struct, frozen=True):
 
         return replace(self._each(name, version, swap), swapped=version)
 
-    def without_previous(self, name: bytes, version: int) -> BucketGenerations:
+    def without_previous(self, name: bytes, version: int) -> BucketEpochs:
         return self._each(name, version, lambda entry: replace(entry, previous=None))
 
-    def merged(self, other: BucketGenerations, version: int) -> BucketGenerations:
+    def merged(self, other: BucketEpochs, version: int) -> BucketEpochs:
         """Join the tables of a forked ring: of each bucket, the later change stays."""
 
         def later(name: bytes) -> Entry:
@@ -167,10 +167,10 @@ class BucketGenerations(msgspec.Struct, frozen=True):
         found = self._with(later(ALL_BUCKETS), entries, version)
         return self if (found.shared, found.buckets) == (self.shared, self.buckets) else replace(found, swapped=version)
 
-    def with_closed(self, names: list[bytes], version: int) -> BucketGenerations:
+    def with_closed(self, names: list[bytes], version: int) -> BucketEpochs:
         return replace(self, closed=names, closed_at=version)
 
-    def without(self, names: Collection[bytes]) -> BucketGenerations:
+    def without(self, names: Collection[bytes]) -> BucketEpochs:
         """These closed buckets lose their entries, and all buckets are open."""
         return replace(
             self,
@@ -180,7 +180,7 @@ class BucketGenerations(msgspec.Struct, frozen=True):
             freed=self.closed_at if names else self.freed,
         )
 
-    def _each(self, name: bytes, version: int, change: Callable[[Entry], Entry]) -> BucketGenerations:
+    def _each(self, name: bytes, version: int, change: Callable[[Entry], Entry]) -> BucketEpochs:
         def changed(entry: Entry) -> Entry:
             return replace(change(entry), changed=version)
 
@@ -188,7 +188,7 @@ class BucketGenerations(msgspec.Struct, frozen=True):
             return self._with(self.shared, {**self.buckets, name: changed(self.entry(name))}, version)
         return self._with(changed(self.shared), {one: changed(entry) for one, entry in self.buckets.items()}, version)
 
-    def _with(self, shared: Entry, buckets: dict[bytes, Entry], version: int) -> BucketGenerations:
+    def _with(self, shared: Entry, buckets: dict[bytes, Entry], version: int) -> BucketEpochs:
         buckets = {name: entry for name, entry in buckets.items() if entry != shared}
         if len(buckets) > ENTRIES_MAX:
             raise CallerError(
@@ -199,5 +199,5 @@ class BucketGenerations(msgspec.Struct, frozen=True):
         return replace(self, shared=shared, buckets=buckets, changed=version, closed=closed or UNSET)
 
 
-UNUSED: Final = BucketGenerations()
+UNUSED: Final = BucketEpochs()
 """Of a cluster in which no bucket was ever deleted or replaced."""

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from quorate.base.keyspace import prefix_end
 from quorate.base.ports import Engine, Space
-from quorate.node.buckets.bucket_epochs import BucketGenerations
+from quorate.node.buckets.bucket_epochs import BucketEpochs
 
 
 def bucket_prefix(key: bytes) -> bytes:
@@ -24,9 +24,9 @@ def first_bucket(engine: Engine, start: bytes, end: bytes) -> bytes:
 
 
 def live_records(
-    engine: Engine, table: BucketGenerations, start: bytes, end: bytes, reverse: bool
+    engine: Engine, table: BucketEpochs, start: bytes, end: bytes, reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """As `Engine.scan`, but with only the first record of each bucket generation that is not live. The caller counts
+    """As `Engine.scan`, but with only the first record of each bucket epoch that is not live. The caller counts
     that one against its limits, and ignores it."""
     while start < end:
         for key, stored in engine.scan(Space.DATA, start, end, reverse):

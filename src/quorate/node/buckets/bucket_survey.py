@@ -40,12 +40,12 @@ async def survey(
     asked = [member for member in view.other_numbers if peers.usable(member)]
     reports = await answers(peers, asked, lambda id: StatusRequest(id, TIMEOUT_MS), TIMEOUT_MS)
     absent = [member for member in view.other_numbers if member not in reports]
-    table = view.bucket_generations
+    table = view.bucket_epochs
     changed = table.changed if bucket == DEFAULTS else table.entry(bucket).changed
     if table.keeps_several(bucket) or (view.bucket(bucket).serialised and changed > view.drained_version):
-        return Survey(absent, False)  # Other bucket generations have records that count.
+        return Survey(absent, False)  # Other bucket epochs have records that count.
     # Hints before records: a hint that is delivered in between is then seen at least once.
-    awaiting = peers.names(list(hints.by_home))
+    awaiting = peers.names(list(hints.by_replica))
     for reply in reports.values():
         awaiting += msgspec.json.decode(reply.report)["hints"]["homes"]
     if not set(awaiting) <= set(peers.names(absent)):

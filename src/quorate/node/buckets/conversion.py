@@ -25,13 +25,13 @@ from quorate.base.limits import (
 )
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Read, Write
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
@@ -39,11 +39,11 @@ from quorate.dynamo.versions.record_types import Pending
 from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, answer, answers, pause, run, together
-from quorate.node.buckets.conversion_rules import revives_cells, settled
+from quorate.node.buckets.conversion_rules import revives_elements, settled
 from quorate.node.buckets.revived_elements import without_revived
 from quorate.node.consensus.registers import pending_in
-from quorate.node.membership.current_ring import RingKeeper
-from quorate.node.membership.plans.bootstrap import PlanFilling
+from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.plans.bootstrap import PlanBootstrap
 from quorate.node.pages.layout import may_be_paged
 from quorate.node.retries.deduplication import attempts_in_doubt
 from quorate.node.retries.late_attempts import LateAttempts
@@ -76,24 +76,24 @@ class Conversion:
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
         peers: Peers,
         load: Load,
-        rings: RingKeeper,
+        rings: CurrentRing,
         storage: Storage,
-        filling: Filling,
-        plan_filling: PlanFilling,
+        bootstrap: Bootstrap,
+        plan_bootstrap: PlanBootstrap,
     ) -> None:
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._peers = peers
         self._load = load
         self._rings = rings
         self._storage = storage
-        self._filling = filling
-        self._plan_filling = plan_filling
+        self._bootstrap = bootstrap
+        self._plan_bootstrap = plan_bootstrap
         self._rank: RingRank | None = None
         """Of the ring that began the conversion under way."""
         self.finish_transactions: Callable[[bytes, Pending], Coroutine[Any, Any, bool]]
@@ -108,7 +108,7 @@ class Conversion:
             self._rank = None
             return
         rank = (self._rings.chain.confirmed.forced, transition.began)
-        if rank not in (self._rank, self._plan_filling.filled):
+        if rank not in (self._rank, self._plan_bootstrap.filled):
             self._rank = rank
             run(self._walk(bucket, rank), lambda _: None)
 
@@ -123,7 +123,7 @@ class Conversion:
                 await self._next_turn(rank, DISK_RETRY_MS)
         except _PlanEnded:
             return
-        self._plan_filling.on_converted(rank)
+        self._plan_bootstrap.on_converted(rank)
 
     async def _spread_store(self, bucket: bytes, rank: RingRank) -> bool:
         """False if the disk failed on the way. Raises `_PlanEnded`."""
@@ -143,7 +143,9 @@ class Conversion:
     async def _next_turn(self, rank: RingRank, delay_ms: float) -> None:
         """Wait at least `delay_ms`, and until this node may send its copies. Raises `_PlanEnded`."""
         await pause(self._ports, delay_ms)
-        while self._rank == rank and (self._fence.reason or self._filling.held_back or not self._view.serves):
+        while self._rank == rank and (
+            self._read_only_mode.reason or self._bootstrap.held_back or not self._view.serves
+        ):
             await pause(self._ports, RETRY_MS)
         if self._rank != rank:
             raise _PlanEnded
@@ -157,7 +159,7 @@ class Conversion:
         hints = self._storage.hints
         while any(map(self._is_converted, hints.in_memory)):
             await self._next_turn(rank, RETRY_MS)
-        for member in list(hints.by_home):
+        for member in list(hints.by_replica):
             after = b""
             while page := hints.page(member, after, COPIES_IN_FLIGHT_MAX):
                 after = page[-1][0]
@@ -215,7 +217,7 @@ class Conversion:
         found = {copy.key: copy for copy in copies if self._must_change(copy)}
         shared: dict[int, list[_Copy]] = {}
         for copy in copies:
-            for member in self._view.placement_of(copy.key).keepers:
+            for member in self._view.placement_of(copy.key).all_replicas:
                 if member != self._ports.number:
                     shared.setdefault(member, []).append(copy)
         while shared:
@@ -246,7 +248,7 @@ class Conversion:
         record = self._settled(key, body, now_ms)
         if record is None:
             return True
-        return encode_record(record) == body and not revives_cells(record, now_ms) and not attempts_in_doubt(record)
+        return encode_record(record) == body and not revives_elements(record, now_ms) and not attempts_in_doubt(record)
 
     async def _write_settled(self, key: bytes, body: bytes, version: int, rank: RingRank) -> bool:
         """True if all replicas have merged what `body` has to become."""
@@ -312,7 +314,7 @@ class Conversion:
 
     async def _with_other_copies(self, key: bytes, body: bytes, version: int) -> bytes | None:
         """`body` merged with the records of all other replicas; None if one cannot be read now."""
-        others = [member for member in self._view.placement_of(key).keepers if member != self._ports.number]
+        others = [member for member in self._view.placement_of(key).all_replicas if member != self._ports.number]
         found = await answers(self._peers, others, lambda id: Read(id, TIMEOUT_MS, version, key, True), TIMEOUT_MS)
         bodies = [reply.body for reply in found.values() if reply.body]
         if len(bodies) < len(others):
@@ -338,8 +340,8 @@ class Conversion:
     async def _write(self, key: bytes, body: bytes, version: int) -> bool:
         """True if all replicas have merged `body`."""
         bucket = self._view.bucket_of(key)
-        keepers = bucket.placement_of(key).keepers
-        others = [member for member in keepers if member != self._ports.number]
+        all_replicas = bucket.placement_of(key).all_replicas
+        others = [member for member in all_replicas if member != self._ports.number]
         timeout_ms = min(TIMEOUT_MS + len(body) // BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS)
 
         def merge_here(resume: Callable[[bool], None]) -> None:
@@ -348,7 +350,7 @@ class Conversion:
             except StorageError:
                 resume(False)
 
-        if len(others) < len(keepers) and not await Wait(merge_here):
+        if len(others) < len(all_replicas) and not await Wait(merge_here):
             return False
         found = await answers(
             self._peers, others, lambda id: Write(id, timeout_ms, version, key, body, bucket.flags), timeout_ms
@@ -357,14 +359,16 @@ class Conversion:
 
     async def _read(self, key: bytes, version: int) -> bytes | None:
         """The record of one replica; None if it cannot be read now."""
-        keepers = self._view.placement_of(key).keepers
-        if self._ports.number in keepers:
+        all_replicas = self._view.placement_of(key).all_replicas
+        if self._ports.number in all_replicas:
             try:
                 stored = self._storage.records.read(key, remember=False)
             except StorageError:
                 return None
             return None if stored is None else stored[2]
-        reply = await answer(self._peers, keepers[0], lambda id: Read(id, TIMEOUT_MS, version, key, True), TIMEOUT_MS)
+        reply = await answer(
+            self._peers, all_replicas[0], lambda id: Read(id, TIMEOUT_MS, version, key, True), TIMEOUT_MS
+        )
         return reply.body if reply is not None and reply.body else None
 
 

@@ -15,23 +15,23 @@ replicas end up with their merge. For registers that is the highest ballot, whic
 that is acknowledged during the plan is on a majority, where the first proposer finds it. If it is a register's, it has
 replaced every lost proposal on every replica. Records lose their ballots before a bucket returns to `conflicts=none`.
 
-A delete with a context that runs during the plan can miss a value that the walk has passed. A later tombstone
-would win over that value in the new mode. So the tombstone is backdated to just after what its context covers, and
-its `expiry_ms` holds the time of the delete, from which `grace` counts.
+A delete with a context that runs during the plan can miss a value that the walk has passed. A later tombstone would win
+over that value in the new mode. So the tombstone is backdated to just after what its context covers, and its
+`expiry_ms` holds the time of the delete, from which `grace` counts.
 
 A retried put can have several attempts. All stay, with the lifetime that readers see, because the second round of one
 may remove the others. If a late attempt would beat the latest value, that value gets a later time. A second round
 during the plan is therefore always a new event, which no replica can have dropped for that time.
 
-Cells can have expired with a concurrent string, whose lifetime would go if it lost to a later sibling. So such a string
-beats a tombstone. If it loses to another string, the walk or the restore removes those cells.
+Elements can have expired with a concurrent string, whose lifetime would go if it lost to a later sibling. So such a
+string beats a tombstone. If it loses to another string, the walk or the restore removes those elements.
 
-Cells can also outlive their own lifetime because of a concurrent string. Their claims and the
-latest string then get the key's lifetime, without a new event: of two forms of a claim, the longer wins. A claim
-that such a string had outranked must become shorter instead, and wins by a time that is one tick later.
+Elements can also outlive their own lifetime because of a concurrent string. Their claims and the latest string then get
+the key's lifetime, without a new event: of two forms of a claim, the longer wins. A claim that such a string had
+outranked must become shorter instead, and wins by a time that is one tick later.
 
-An empty bucket can also change without a plan. The ring first lists it as `switching`, which gives its writes the
-rules of READ_OLD. If it is still empty when every member uses that ring, there is nothing to walk, and it switches.
+An empty bucket can also change without a plan. The ring first lists it as `switching`, which gives its writes the rules
+of READ_OLD. If it is still empty when every member uses that ring, there is nothing to walk, and it switches.
 
 Rejected: an epoch in each record, so that no member is needed (a replica that returns would still build on a lost
 proposal, and a hint cannot be merged into a decided value); stopping writes during the walk (minutes for a large
@@ -54,9 +54,9 @@ from quorate.dynamo.versions.dotted_version_vectors import (
 )
 from quorate.dynamo.versions.hybrid_logical_clock import TIME_MAX
 from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
-from quorate.dynamo.versions.record_types import Cell, Lifetime
-from quorate.node.crdt.elements import COUNTER, has_names, lifetime_cells, shown_type
-from quorate.node.expiry.key_epochs import Generation, claimed, generation_of, has_generations, is_boundary
+from quorate.dynamo.versions.record_types import Element, Expiry
+from quorate.node.crdt.elements import COUNTER, has_names, lifetime_elements, shown_type
+from quorate.node.expiry.key_epochs import KeyEpoch, claimed, has_generations, is_boundary, key_epoch_of
 from quorate.node.pages.layout import hidden_before, is_paged
 
 
@@ -73,18 +73,18 @@ def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
 def _with_latest_winning(record: Record, now_ms: int) -> Record:
     if len(record.siblings) < 2:
         return record
-    found = generation_of(record, now_ms)
+    found = key_epoch_of(record, now_ms)
     if not found.siblings:
-        return _without_tombstones(record) if has_names(record.cells) else record
+        return _without_tombstones(record) if has_names(record.elements) else record
     if winner(record.siblings).dot == found.siblings[-1].dot:
         return record
     dots = [sibling.dot for sibling in found.siblings]
-    shows_string = shown_type(found.siblings, found.cells) == COUNTER
+    shows_string = shown_type(found.siblings, found.elements) == COUNTER
     kept: list[Sibling] = []
     dropped: list[Sibling] = []
     latest: list[Sibling] = []
     for one, shown in zip(record.siblings, representatives(record.siblings), strict=True):
-        if one.time < found.since:  # An expired string may be what ends an earlier generation of the cells.
+        if one.time < found.since:  # An expired string may be what ends an earlier generation of the elements.
             kept.append(one)
         elif shown.dot in dots and (one is shown or (shows_string and 0 < one.operation == shown.operation)):
             attempt = replace(one, kind=shown.kind, expiry_ms=shown.expiry_ms)
@@ -94,73 +94,77 @@ def _with_latest_winning(record: Record, now_ms: int) -> Record:
     if shows_string and winner(kept + latest) in kept:
         latest[0] = replace(latest[0], time=min(winner(kept).time + 1, TIME_MAX))
     siblings = sorted(kept + [_inheriting(one, dropped, found.siblings) for one in latest], key=attrgetter("dot"))
-    return record if siblings == record.siblings else Record(record.clock, siblings, record.cells)
+    return record if siblings == record.siblings else Record(record.clock, siblings, record.elements)
 
 
 def _with_one_lifetime(record: Record, now_ms: int) -> Record:
-    """`record` in a form whose cells keep their lifetime, although it loses the strings before the latest."""
-    if not record.siblings or not has_names(record.cells) or not has_generations(record.cells):
+    """`record` in a form whose elements keep their lifetime, although it loses the strings before the latest."""
+    if not record.siblings or not has_names(record.elements) or not has_generations(record.elements):
         return record
-    found = generation_of(record, now_ms)
+    found = key_epoch_of(record, now_ms)
     if not found.siblings:
         return record
-    cells, siblings, latest = record.cells, record.siblings, found.siblings[-1]
-    alone = claimed([], lifetime_cells(cells), (), now_ms)
+    elements, siblings, latest = record.elements, record.siblings, found.siblings[-1]
+    alone = claimed([], lifetime_elements(elements), (), now_ms)
     if alone.since > found.since or _ends_before(alone.expiry_ms, found):
-        cells = tuple([_prolonged_claim(cell, found) for cell in cells])
-    if _ends_before(claimed([latest], lifetime_cells(cells), (), now_ms).expiry_ms, found):
+        elements = tuple([_prolonged_claim(element, found) for element in elements])
+    if _ends_before(claimed([latest], lifetime_elements(elements), (), now_ms).expiry_ms, found):
         siblings = [_prolonged_attempt(one, latest, found) for one in siblings]
         latest = _prolonged_attempt(latest, latest, found)
-    left = claimed([latest], lifetime_cells(cells), (), now_ms)
+    left = claimed([latest], lifetime_elements(elements), (), now_ms)
     if left.expiry_ms != found.expiry_ms or left.own != found.own:
-        cells = tuple([_exact_claim(cell, found) for cell in cells])
-    return record if (siblings, cells) == (record.siblings, record.cells) else Record(record.clock, siblings, cells)
+        elements = tuple([_exact_claim(element, found) for element in elements])
+    return (
+        record
+        if (siblings, elements) == (record.siblings, record.elements)
+        else Record(record.clock, siblings, elements)
+    )
 
 
-def _ends_before(expiry_ms: int, found: Generation) -> bool:
+def _ends_before(expiry_ms: int, found: KeyEpoch) -> bool:
     return expiry_ms > 0 and not 0 < found.expiry_ms <= expiry_ms
 
 
-def _present_claim(cell: Cell, found: Generation) -> Lifetime | None:
-    """The lifetime that `cell` claims for the generation that lives, if any."""
-    claim = cell.value
-    return claim if isinstance(claim, Lifetime) and cell.time >= found.since and not is_boundary(cell) else None
+def _present_claim(element: Element, found: KeyEpoch) -> Expiry | None:
+    """The lifetime that `element` claims for the generation that lives, if any."""
+    claim = element.value
+    return claim if isinstance(claim, Expiry) and element.time >= found.since and not is_boundary(element) else None
 
 
-def _prolonged_claim(cell: Cell, found: Generation) -> Cell:
-    if (claim := _present_claim(cell, found)) is None:
-        return cell
+def _prolonged_claim(element: Element, found: KeyEpoch) -> Element:
+    if (claim := _present_claim(element, found)) is None:
+        return element
     if _ends_before(claim.expiry_ms, found):
         claim = replace(claim, expiry_ms=found.expiry_ms, own=found.own)
-    return replace(cell, value=replace(claim, since=min(claim.since, found.since)))
+    return replace(element, value=replace(claim, since=min(claim.since, found.since)))
 
 
-def _exact_claim(cell: Cell, found: Generation) -> Cell:
-    if (claim := _present_claim(cell, found)) is None:
-        return cell
+def _exact_claim(element: Element, found: KeyEpoch) -> Element:
+    if (claim := _present_claim(element, found)) is None:
+        return element
     exact = replace(claim, expiry_ms=found.expiry_ms, own=found.own)
-    return cell if exact == claim else replace(cell, value=exact, time=min(cell.time + 1, TIME_MAX))
+    return element if exact == claim else replace(element, value=exact, time=min(element.time + 1, TIME_MAX))
 
 
-def _prolonged_attempt(one: Sibling, latest: Sibling, found: Generation) -> Sibling:
+def _prolonged_attempt(one: Sibling, latest: Sibling, found: KeyEpoch) -> Sibling:
     """`one` with the key's lifetime, if it is an attempt at the write `latest`. A change by a command wins over it."""
     if one.dot != latest.dot and not 0 < one.operation == latest.operation:
         return one
     return replace(one, expiry_ms=found.expiry_ms) if found.own else with_bucket_lifetime(one, found.expiry_ms)
 
 
-def without_revived_cells(record: Record, now_ms: int) -> Record:
-    """A settled `record` without the expired cells that would live beside its winner alone.
+def without_revived_elements(record: Record, now_ms: int) -> Record:
+    """A settled `record` without the expired elements that would live beside its winner alone.
 
     It must be the merge of all replicas, because another may know a longer lifetime. A tree of members goes only
     if all of them have expired; see `revived_members_before`.
     """
-    if len(record.siblings) < 2 or not has_names(record.cells):
+    if len(record.siblings) < 2 or not has_names(record.elements):
         return record
-    still_expired = set(generation_of(resolve_last_write_wins(record), now_ms).expired)
-    revived = set(generation_of(record, now_ms).expired) - still_expired
-    cells = tuple([cell for cell in record.cells if cell not in revived])
-    return Record(record.clock, record.siblings, cells) if revived else record
+    still_expired = set(key_epoch_of(resolve_last_write_wins(record), now_ms).expired)
+    revived = set(key_epoch_of(record, now_ms).expired) - still_expired
+    elements = tuple([element for element in record.elements if element not in revived])
+    return Record(record.clock, record.siblings, elements) if revived else record
 
 
 def revived_members_before(record: Record, now_ms: int) -> int:
@@ -171,9 +175,9 @@ def revived_members_before(record: Record, now_ms: int) -> int:
     return since if since > hidden_before(resolve_last_write_wins(record), now_ms) else 0
 
 
-def revives_cells(record: Record, now_ms: int) -> bool:
-    """True if expired cells of a settled `record` would live beside its winner alone."""
-    return without_revived_cells(record, now_ms) is not record or revived_members_before(record, now_ms) > 0
+def revives_elements(record: Record, now_ms: int) -> bool:
+    """True if expired elements of a settled `record` would live beside its winner alone."""
+    return without_revived_elements(record, now_ms) is not record or revived_members_before(record, now_ms) > 0
 
 
 def _without_tombstones(record: Record) -> Record:
@@ -186,7 +190,7 @@ def _without_tombstones(record: Record) -> Record:
     latest = winner(strings)
     dropped = [one for one in record.siblings if one not in strings]
     siblings = [_inheriting(one, dropped, []) if one is latest else one for one in strings]
-    return Record(record.clock, siblings, record.cells)
+    return Record(record.clock, siblings, record.elements)
 
 
 def _inheriting(heir: Sibling, dropped: list[Sibling], live: list[Sibling]) -> Sibling:

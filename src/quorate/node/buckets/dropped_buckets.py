@@ -1,7 +1,7 @@
-"""Removes the records of dropped bucket generations (`node.buckets.bucket_epochs`) from this node, in the background.
+"""Removes the records of dropped bucket epochs (`node.buckets.bucket_epochs`) from this node, in the background.
 
 No proof is needed, because no request reaches them again. They are removed one by one, which keeps the hash trees
-exact. A pass begins after each change of the bucket generations, and now and then for records that arrived late.
+exact. A pass begins after each change of the bucket epochs, and now and then for records that arrived late.
 What this node wrote while it was cut off is rescued first (`late_writes`).
 
 A dropped register may be the primary of a transaction that still has intents in other buckets, and its mark is the only
@@ -48,23 +48,23 @@ class DroppedBuckets:
         self._view = coordinator.view
         self._peers = coordinator.peers
         self._storage = coordinator.storage
-        self._fence = coordinator.fence
+        self._read_only_mode = coordinator.read_only_mode
         self._background = coordinator.load.background
         self._recovery = recovery
         self._late_writes = LateWrites(coordinator)
         self._finished = 0
         """This node has finished the transactions in all that was dropped up to this ring version."""
         self._passed = (0, 0)
-        """What the last complete pass went by: `BucketGenerations.changed`, and `ClusterView.drained_version`."""
+        """What the last complete pass went by: `BucketEpochs.changed`, and `ClusterView.drained_version`."""
         self._due_ms = 0.0
         self._running = False
         self._stopped = False
         self._peers.dispatch.register({DroppedAsk: self._on_ask, DroppedReply: self._peers.dispatch.on_reply})
 
     def on_ring(self) -> None:
-        """Call at the start, and with each ring. Passes begin once the cluster has bucket generations."""
+        """Call at the start, and with each ring. Passes begin once the cluster has bucket epochs."""
         self._late_writes.on_ring()
-        if self._view.has_bucket_generations and not self._running:
+        if self._view.has_bucket_epochs and not self._running:
             self._running = True
             run(self._for_ever(), lambda _: None)
 
@@ -78,7 +78,7 @@ class DroppedBuckets:
     async def _for_ever(self) -> None:
         await pause(self._ports, 0)
         while not self._stopped:
-            if self._view.serves and not self._fence.broken:
+            if self._view.serves and not self._read_only_mode.broken:
                 await survive(self._ports, self._look())
             await pause(self._ports, RETRY_MS)
 
@@ -86,7 +86,7 @@ class DroppedBuckets:
         view, now_ms = self._view, self._ports.clock.monotonic_ms()
         if view.has_registers and view.drained_version < self._finished:
             await self._ask_members()
-        state = (view.bucket_generations.changed, view.drained_version)
+        state = (view.bucket_epochs.changed, view.drained_version)
         if state == self._passed and now_ms < self._due_ms:
             return
         try:
@@ -106,13 +106,13 @@ class DroppedBuckets:
                 self._view.drained_version = max(self._view.drained_version, finished)
 
     async def _pass(self) -> bool:
-        """Visit each range of a dropped bucket generation. False if one has to stay for now."""
+        """Visit each range of a dropped bucket epoch. False if one has to stay for now."""
         start, end = b"", self._view.ring.partitions.to_bytes(2, "big")
         complete, seeks = True, 0
         self._storage.commits.flush()
         while not self._stopped and (prefix := first_bucket(self._ports.engine, start, end)):
             start = prefix_end(prefix)
-            if self._view.bucket_generations.is_dropped(prefix[3:]):
+            if self._view.bucket_epochs.is_dropped(prefix[3:]):
                 complete &= await self._clear(prefix)
             seeks += 1
             if seeks % SEEKS_PER_TURN == 0:

@@ -1,7 +1,7 @@
 """Deleting, staging and swapping buckets: each is one decision of the members (`node.buckets.bucket_epochs`).
 
 The reply comes when all members in reach use the new ring. A member that is away adopts it when it reconnects, before
-any other member accepts a request from it. Until then it may accept writes in the retired bucket generation. So a
+any other member accepts a request from it. Until then it may accept writes in the retired bucket epoch. So a
 client's flush needs all members, and an admin's change is refused unless `node.buckets.late_write_rules` covers those
 that are away.
 """
@@ -25,15 +25,15 @@ from quorate.dynamo.ring.ring import shown_region
 from quorate.dynamo.ring.view import BucketView, ClusterView
 from quorate.dynamo.versions.storage import Storage
 from quorate.net.waits import Wait, answers, pause, run
-from quorate.node.buckets.bucket_epochs import BucketGenerations
+from quorate.node.buckets.bucket_epochs import BucketEpochs
 from quorate.node.buckets.late_write_rules import REPLY_DELAY_MS, could_acknowledge
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import StandingAsk
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority
 from quorate.node.reports.messages import StatusRequest
 from quorate.node.restore.write_holds import WriteHolds
-from quorate.node.store import Admin, BucketGenerationStep
+from quorate.node.store import Admin, BucketEpochStep
 from quorate.node.transactions.partial_transactions import LostDisks
 from quorate.node.transactions.trace_survey import TraceSurvey
 
@@ -47,19 +47,19 @@ ASK_INTERVAL_MS: Final = 20
 ADOPTED_WITHIN_MS: Final = 3_000
 
 Reply = Callable[[Admin | Failure], None]
-Change = Callable[[ClusterMetadata, int], BucketGenerations]
+Change = Callable[[ClusterMetadata, int], BucketEpochs]
 """change(present metadata, next ring version) raises `CallerError`"""
 
 
-class BucketGenerationChanges:
-    """The bucket generations of this cluster, changed from this node."""
+class BucketEpochChanges:
+    """The bucket epochs of this cluster, changed from this node."""
 
     def __init__(
         self,
         ports: Ports,
         view: ClusterView,
         peers: Peers,
-        rings: RingKeeper,
+        rings: CurrentRing,
         decisions: RingDecisions,
         storage: Storage,
         traces: TraceSurvey,
@@ -75,8 +75,8 @@ class BucketGenerationChanges:
     def delete(self, buckets: Sequence[bytes], reply: Reply, if_live: int | None = None, force: bool = False) -> None:
         """See `node.store.ClusterAdmin.delete_buckets`."""
 
-        def deleted(present: ClusterMetadata, version: int) -> BucketGenerations:
-            table = present.bucket_generations
+        def deleted(present: ClusterMetadata, version: int) -> BucketEpochs:
+            table = present.bucket_epochs
             if if_live is not None and any(table.entry(name).live != if_live for name in buckets):
                 raise CallerError(CHANGED)
             return table.deleted(buckets, version, _spared(present, buckets))
@@ -86,8 +86,8 @@ class BucketGenerationChanges:
     def flush(self, holds: WriteHolds, buckets: Sequence[bytes], reply: Reply) -> None:
         """See `node.store.ClusterAdmin.flush_buckets`."""
 
-        def flushed(present: ClusterMetadata, version: int) -> BucketGenerations:
-            return present.bucket_generations.flushed(buckets, version, _spared(present, buckets))
+        def flushed(present: ClusterMetadata, version: int) -> BucketEpochs:
+            return present.bucket_epochs.flushed(buckets, version, _spared(present, buckets))
 
         async def everywhere() -> Admin | Failure:
             if missing := await self._away():
@@ -110,12 +110,12 @@ class BucketGenerationChanges:
         found = await answers(self._peers, members, StandingAsk, ASK_TIMEOUT_MS)
         return {member: answer.confirmed[1] for member, answer in found.items()}
 
-    def take(self, bucket: bytes, step: BucketGenerationStep, staged: int, reply: Reply, force: bool = False) -> None:
-        """See `node.store.ClusterAdmin.change_bucket_generation`."""
+    def take(self, bucket: bytes, step: BucketEpochStep, staged: int, reply: Reply, force: bool = False) -> None:
+        """See `node.store.ClusterAdmin.change_bucket_epoch`."""
         lost = LostDisks()
 
-        def changed(present: ClusterMetadata, version: int) -> BucketGenerations:
-            table = present.bucket_generations
+        def changed(present: ClusterMetadata, version: int) -> BucketEpochs:
+            table = present.bucket_epochs
             match step:
                 case "stage":
                     return table.with_staged(bucket, version)
@@ -146,9 +146,9 @@ class BucketGenerationChanges:
         """Only its own region acknowledges a staged write. Another would show half a load until it has the rest."""
         view = self._view
         placements = [placement for one in view.listed(bucket) for placement in one.placements]
-        keepers = sorted({member for placement in placements for member in placement.keepers})
-        reached = {view.region, *(view.region_of.get(member) for member in keepers if self._peers.usable(member))}
-        if away := [member for member in keepers if view.region_of.get(member) not in reached]:
+        all_replicas = sorted({member for placement in placements for member in placement.all_replicas})
+        reached = {view.region, *(view.region_of.get(member) for member in all_replicas if self._peers.usable(member))}
+        if away := [member for member in all_replicas if view.region_of.get(member) not in reached]:
             region = shown_region(view.region_of[away[0]])
             return self._peers.failure("unavailable", f"a load needs every region, and {region} is not in reach", away)
         return None
@@ -159,7 +159,7 @@ class BucketGenerationChanges:
         members = [*filter(peers.usable, view.other_numbers)]
         reports = await answers(peers, members, lambda number: StatusRequest(number, ASK_TIMEOUT_MS), ASK_TIMEOUT_MS)
         owed = {member: msgspec.json.decode(reply.report)["hints"]["homes"] for member, reply in reports.items()}
-        owed[self._ports.number] = peers.names(list(self._hints.by_home))
+        owed[self._ports.number] = peers.names(list(self._hints.by_replica))
         behind = [
             member
             for member in (self._ports.number, *members)
@@ -172,13 +172,13 @@ class BucketGenerationChanges:
 
     async def _decided(self, buckets: Sequence[bytes], change: Change, force: bool = False) -> Admin | Failure:
         view = self._view
-        before = decided = view.bucket_generations
+        before = decided = view.bucket_epochs
 
         def following(present: ClusterMetadata) -> ClusterMetadata:
             nonlocal before, decided
             version = present.ring.version + 1
-            before, decided = present.bucket_generations, change(present, version)
-            return replace(present, ring=replace(present.ring, version=version), used_bucket_generations=decided)
+            before, decided = present.bucket_epochs, change(present, version)
+            return replace(present, ring=replace(present.ring, version=version), used_bucket_epochs=decided)
 
         if not view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
@@ -230,16 +230,16 @@ def _write_quorums(view: ClusterView, buckets: Sequence[bytes]) -> Iterator[tupl
             yield from [(side, majority(len(side))) for side in sides]
             continue
         # Any member of a region can be a fallback there.
-        regions = [view.region_of.get(member) for one in bucket.placements for member in one.keepers]
+        regions = [view.region_of.get(member) for one in bucket.placements for member in one.all_replicas]
         for region in dict.fromkeys(regions):
             members = [member for member in view.names if view.region_of.get(member) == region]
             yield members, min(2, len(members))
 
 
-def _unless_partial(present: ClusterMetadata, table: BucketGenerations, lost: LostDisks) -> BucketGenerations:
+def _unless_partial(present: ClusterMetadata, table: BucketEpochs, lost: LostDisks) -> BucketEpochs:
     """`table`. Raises `CallerError` if it returns to keys that may have half a transaction since disks were `lost`."""
     if lost.emptied:
-        after = lost.exposure(replace(present, used_bucket_generations=table))
+        after = lost.exposure(replace(present, used_bucket_epochs=table))
         if not set(after.buckets) <= set(lost.exposure(present).buckets):
             raise CallerError(f"nothing was changed: {lost.notice(present)}")
     return table
@@ -253,6 +253,6 @@ def _spared(present: ClusterMetadata, buckets: Sequence[bytes]) -> list[bytes]:
     return read_only
 
 
-def _document(table: BucketGenerations, bucket: bytes) -> dict[str, Any]:
+def _document(table: BucketEpochs, bucket: bytes) -> dict[str, Any]:
     entry = table.entry(bucket)
     return {"live": entry.live, "previous": entry.previous, "staged": entry.staged}

@@ -1,4 +1,4 @@
-"""Late writes: those that a cut-off member acknowledges in a bucket generation which the others have already retired.
+"""Late writes: those that a cut-off member acknowledges in a bucket epoch which the others have already retired.
 
 One node alone must accept a write with w=1, and the others cannot tell that node from one that is down. So a bucket may
 be deleted or replaced while one member of a region is away, and that member rescues its own late writes:
@@ -7,7 +7,7 @@ be deleted or replaced while one member of a region is away, and that member res
    when contacts from before the change have run out, so a write with contact began before that reply.
 2. A write without contact is *lone*. It is stored together with a `Span`, and under a new actor, so that partial sums
    and HyperLogLogs hold only lone additions (`node.buckets.lone_spans`).
-3. With its next contact, the member copies the lone writes from retired bucket generations into the live ones
+3. With its next contact, the member copies the lone writes from retired bucket epochs into the live ones
    (`node.buckets.late_writes`). They count as concurrent with the keys there, and replace none.
 
 It leaves out a span that provably ended before the change. That compares two durations, each measured on one machine,
@@ -29,7 +29,7 @@ from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
 from quorate.dynamo.versions.actor import member_of, memberless_actor
-from quorate.dynamo.versions.record_types import Actor, Cells, Record
+from quorate.dynamo.versions.record_types import Actor, Elements, Record
 from quorate.node.crdt.elements import MARK
 from quorate.node.crdt.merge import place_of
 from quorate.node.crdt.sums import counting_marks, without_marked
@@ -54,7 +54,7 @@ class Span(msgspec.Struct, frozen=True, array_like=True):
     """Its events have at least this actor and this HLC time."""
     ring_version: int
     staged: list[int]
-    """The bucket generations that were staged. Their rows must not become live."""
+    """The bucket epochs that were staged. Their rows must not become live."""
     ends_monotonic_ms: float
     ends_wall_ms: int
 
@@ -91,13 +91,13 @@ def could_acknowledge(away: Collection[int], groups: Iterable[tuple[Collection[i
     return any(sum(member in away for member in members) >= needed for members, needed in groups)
 
 
-def written_in(span: Span, pages: PageSet, record: Record, bucket_generation: int) -> Record | None:
+def written_in(span: Span, pages: PageSet, record: Record, bucket_epoch: int) -> Record | None:
     """What was written to `record` from the beginning of `span` on; None: nothing. Raises `PagesMissing`.
 
     The events get other actors. Their own would cover earlier events, which a restore may have made live again.
     """
     actors: dict[Actor, Actor] = {
-        actor: memberless_actor(xxh3_64_intdigest(b"%d %d" % (actor, bucket_generation)))
+        actor: memberless_actor(xxh3_64_intdigest(b"%d %d" % (actor, bucket_epoch)))
         for actor in record.clock
         if actor >= span.first_actor and member_of(actor) == member_of(span.first_actor)
     }
@@ -107,21 +107,23 @@ def written_in(span: Span, pages: PageSet, record: Record, bucket_generation: in
     siblings = [
         replace(one, actor=actors[one.actor]) for one in record.siblings if one.actor in actors and one.time >= time
     ]
-    cells = [
+    elements = [
         replace(one, actor=actors[one.actor])
-        for one in _cells_since(pages, record, time)
+        for one in _elements_since(pages, record, time)
         if one.actor in actors and one.time >= time and one.name[:1] != MARK
     ]
-    if not siblings and not cells:
+    if not siblings and not elements:
         return None
     clock = {new: record.clock[actor] for actor, new in actors.items()}
-    return Record(clock, sorted(siblings, key=lambda one: one.dot), tuple(sorted(cells, key=place_of)))
+    return Record(clock, sorted(siblings, key=lambda one: one.dot), tuple(sorted(elements, key=place_of)))
 
 
-def _cells_since(pages: PageSet, record: Record, time: int) -> Cells:
-    """At least the cells from `time` on, with the resets subtracted from their sums."""
-    cells = record.cells
+def _elements_since(pages: PageSet, record: Record, time: int) -> Elements:
+    """At least the elements from `time` on, with the resets subtracted from their sums."""
+    elements = record.elements
     if layout.is_paged(record):
-        others, trees = layout.split(pages, cells, 0)
-        cells = layout.joined(others, [cell for top in trees.values() for cell in layout.cells_since(pages, top, time)])
-    return without_marked(cells, counting_marks(cells, 0))
+        others, trees = layout.split(pages, elements, 0)
+        elements = layout.joined(
+            others, [element for top in trees.values() for element in layout.elements_since(pages, top, time)]
+        )
+    return without_marked(elements, counting_marks(elements, 0))

@@ -1,9 +1,9 @@
-"""Copies this node's late writes from retired bucket generations into the live ones (`node.buckets.late_write_rules`).
+"""Copies this node's late writes from retired bucket epochs into the live ones (`node.buckets.late_write_rules`).
 
 It reads the hints first, which usually hold them all, and then the records: a crash may have come before a hint was
 stored. Both stay until it has finished (`LoneSpans.holds`). Copying a write again changes nothing.
 
-It also answers the other members, with the time since this node adopted each bucket's live bucket generation.
+It also answers the other members, with the time since this node adopted each bucket's live bucket epoch.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import msgspec
 from quorate.base.errors import DamagedRecord, Overloaded, StorageError
 from quorate.base.keyspace import (
     ALL_BUCKETS,
-    bucket_generation_of,
+    bucket_epoch_of,
     bucket_name,
     is_storage_key,
     prefix_end,
@@ -32,7 +32,7 @@ from quorate.dynamo.hints.hint import record_of, split_hint_key, unpack_hint
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.waits import admission, answers, pause, run, survive
-from quorate.node.buckets.bucket_epochs import ENTRIES_MAX, BucketGenerations
+from quorate.node.buckets.bucket_epochs import ENTRIES_MAX, BucketEpochs
 from quorate.node.buckets.bucket_ranges import first_bucket
 from quorate.node.buckets.late_write_rules import Span, joined, written_in
 from quorate.node.buckets.messages import ContactAsk, ContactReply
@@ -56,7 +56,7 @@ class LateWrites:
         self._ports = coordinator.ports
         self._view = coordinator.view
         self._spans = coordinator.storage.lone_spans
-        self._table: BucketGenerations | None = None
+        self._table: BucketEpochs | None = None
         """None until the node serves: an old or empty store adopts rings that were decided long ago."""
         self._live_since_ms: dict[bytes, float | None] = {}
         """By bucket, and `ALL_BUCKETS` for the others. None: since before this process began."""
@@ -70,7 +70,7 @@ class LateWrites:
 
     def _start(self) -> None:
         if self._view.serves:
-            self._table = self._view.bucket_generations
+            self._table = self._view.bucket_epochs
             self._wake()
         elif not self._stopped:
             self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._start)
@@ -88,7 +88,7 @@ class LateWrites:
             self._started = True
             self._start()
         self._spans.end_span()
-        before, table = self._table, self._view.bucket_generations
+        before, table = self._table, self._view.bucket_epochs
         self._table = table if self._view.serves else None
         if before is None or before.changed == table.changed:
             return
@@ -107,19 +107,17 @@ class LateWrites:
         if self._view.serves:
             since_ms = self._since_ms(message.bucket)
             live_ms = None if since_ms is None else 1 + int(self._ports.clock.monotonic_ms() - since_ms)
-            self._coordinator.peers.send(
-                member, ContactReply(message.id, self._view.bucket_generations.changed, live_ms)
-            )
+            self._coordinator.peers.send(member, ContactReply(message.id, self._view.bucket_epochs.changed, live_ms))
 
     async def _while_needed(self) -> None:
         coordinator = self._coordinator
         while self._spans.exist and not self._stopped:
             await pause(self._ports, LOOK_INTERVAL_MS)
-            if self._stopped or coordinator.fence.broken or not self._view.serves:
+            if self._stopped or coordinator.read_only_mode.broken or not self._view.serves:
                 continue
             if not coordinator.lone_writes.has_contact():
                 coordinator.lone_writes.renew()
-            elif not coordinator.filling.held_back:
+            elif not coordinator.bootstrap.held_back:
                 await survive(self._ports, self._settle())
         self._running = False
 
@@ -144,7 +142,7 @@ class _Rescue:
         self._coordinator = coordinator
         self._ports = coordinator.ports
         self._storage = coordinator.storage
-        self._table: BucketGenerations = coordinator.view.bucket_generations
+        self._table: BucketEpochs = coordinator.view.bucket_epochs
         self._spans = spans
         self._is_stopped = is_stopped
         self._late: dict[bytes, Span | None] = {}
@@ -154,7 +152,7 @@ class _Rescue:
         """Raises `StorageError`, `Overloaded`, `_Interrupted`."""
         if all(span.ring_version >= self._table.changed for span in self._spans):
             return
-        for replica in list(self._storage.hints.by_home):
+        for replica in list(self._storage.hints.by_replica):
             await self._copy_hints(replica)
         self._storage.commits.flush()
         start, end = b"", self._coordinator.view.ring.partitions.to_bytes(2, "big")
@@ -204,7 +202,7 @@ class _Rescue:
         if not self._table.is_retired(stored) or self._coordinator.view.bucket(stored).serialised:
             return None
         if stored not in self._late:
-            name, number = bucket_name(stored), bucket_generation_of(stored)
+            name, number = bucket_name(stored), bucket_epoch_of(stored)
             changed = self._table.entry(name).changed
             spans = [span for span in self._spans if span.ring_version < changed and number not in span.staged]
             if spans and (age_ms := await self._age_of_change(name)) is not None:
@@ -216,7 +214,7 @@ class _Rescue:
         return self._late[stored]
 
     async def _age_of_change(self, name: bytes) -> float | None:
-        """At most how long ago the bucket got its live bucket generation; None: no member can tell."""
+        """At most how long ago the bucket got its live bucket epoch; None: no member can tell."""
         coordinator, clock = self._coordinator, self._ports.clock
         asked_ms, members = clock.monotonic_ms(), coordinator.lone_writes.to_ask()
         found = await answers(coordinator.peers, members, partial(ContactAsk, bucket=name), ASK_TIMEOUT_MS)
@@ -236,7 +234,7 @@ class _Rescue:
         """Store the late writes of a record here, and as hints for the other replicas."""
         storage, (partition, stored, own_key) = self._storage, split_storage_key(key)
         try:
-            late = written_in(span, storage.pages.of(key), read(), bucket_generation_of(stored))
+            late = written_in(span, storage.pages.of(key), read(), bucket_epoch_of(stored))
         except (DamagedRecord, PagesMissing, msgspec.DecodeError) as error:
             log.error("cannot look for late writes in key %r: %s", key, error)
             return
@@ -250,7 +248,7 @@ class _Rescue:
         if placement.stores:
             storage.merge(live_key, body, bucket, lambda argument, durable: None, None)
         try:
-            for replica in placement.keepers:
+            for replica in placement.all_replicas:
                 if replica != self._ports.number:
                     storage.hints.keep(replica, live_key, body, bucket.flags, 0)
         except Overloaded:

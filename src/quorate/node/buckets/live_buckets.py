@@ -1,11 +1,11 @@
-"""Directs clients' requests to the live bucket generation (`node.buckets.bucket_epochs`).
+"""Directs clients' requests to the live bucket epoch (`node.buckets.bucket_epochs`).
 
 A request arrives with a bucket's name, and continues with the stored bucket. If that is retired while the request is
 under way, a read starts again in the live one. So does a write that has done nothing yet. A write that may have been
 stored ends as unknown: repeating it could bring back a value that was deleted with its bucket. A write to one
 of DynamoDB's tables never starts again: it would put an item of the deleted table into the next one of that name.
 
-The steps of a transaction stay in their bucket generation, so that an intent always finds its primary.
+The steps of a transaction stay in their bucket epoch, so that an intent always finds its primary.
 
 A write waits while its bucket is closed (`node.buckets.vacant_buckets`).
 
@@ -43,7 +43,7 @@ CLOSED_WAIT_MS: Final = 2_000
 
 
 def is_refusal(result: object) -> bool:
-    """True if a request did nothing because its bucket generation is retired."""
+    """True if a request did nothing because its bucket epoch is retired."""
     return isinstance(result, Failure) and result.kind == "unavailable" and result.message == RETIRED
 
 
@@ -55,7 +55,7 @@ def _needs_live(request: GetRequest | PutRequest) -> bool:
 
 def _begins_a_write(put: PutRequest) -> bool:
     """False for the steps that settle a take (`doubts`), and for an inquiry, whose condition never holds."""
-    if put.taker is not None and not takes_data(put.changes):
+    if put.origin_node is not None and not takes_data(put.changes):
         return False
     if put.step is not None and not is_ordinary(put.step):
         return put.step.action in (PREPARE, COMMIT)
@@ -71,12 +71,12 @@ class LiveBuckets:
         self._view = coordinator.view
 
     def of_get(self, request: GetRequest) -> GetRequest:
-        stored = self._view.bucket_generations.read_as(request.bucket)
+        stored = self._view.bucket_epochs.read_as(request.bucket)
         return request if stored is request.bucket else replace(request, bucket=stored)
 
     def of_put(self, request: PutRequest, reply: Reply, remaining_ms: int) -> tuple[PutRequest, Reply] | None:
         """The put to coordinate, and its callback. None: it is refused, and has its reply."""
-        table = self._view.bucket_generations
+        table = self._view.bucket_epochs
         if not _needs_live(request):
             return request, reply
         if table.closed and table.is_closed(request.bucket):
@@ -117,19 +117,19 @@ class LiveBuckets:
             coordinator.ports.scheduler.call_later(CLOSED_WAIT_MS, partial(end, False))
 
     def has_ended(self, stored: bytes) -> bool:
-        """True if no write may begin in this bucket generation now."""
-        table = self._view.bucket_generations
+        """True if no write may begin in this bucket epoch now."""
+        table = self._view.bucket_epochs
         return table.is_retired(stored) or table.is_closed(stored)
 
     def read_only_refusal(self, stored: bytes, put: PutRequest | None) -> Failure | None:
         """A load may write to a read-only bucket, a transaction may read it, and a write in doubt may finish in it."""
-        if (put is None or _begins_a_write(put)) and self._view.bucket_generations.is_live(stored):
+        if (put is None or _begins_a_write(put)) and self._view.bucket_epochs.is_live(stored):
             return Failure("caller", is_read_only(bucket_name(stored)))
         return None
 
     def ends(self, key: bytes, waiting: Sequence[WaitingRequest]) -> bool:
         """True if the caller must fail these requests with `RETIRED`. Those that did nothing then start again."""
-        if not self._view.bucket_generations.is_retired(split_storage_key(key)[1]):
+        if not self._view.bucket_epochs.is_retired(split_storage_key(key)[1]):
             return False
         ended = [one for one in waiting if _needs_live(one.request)]
         for one in ended:
@@ -158,7 +158,7 @@ class LiveBuckets:
             reply(result)
 
     def _with_own_context(self, request: PutRequest) -> PutRequest:
-        """A context from another bucket generation has seen nothing of this one, and meets no condition in it."""
+        """A context from another bucket epoch has seen nothing of this one, and meets no condition in it."""
         seen = request.context
         if seen is None or not seen.key_hash:
             return request

@@ -50,7 +50,7 @@ class LoneSpans:
             return
         if not self._storage.first_actor or len(self._spans) < NEW_ACTORS_MAX:
             self._storage.first_actor = self._storage.epochs.mint()
-        table = self._view.bucket_generations
+        table = self._view.bucket_epochs
         staged = sorted({entry.staged for entry in (table.shared, *table.buckets.values()) if entry.staged is not None})
         self._open_until_ms = ends_ms = now_ms + SPAN_MS
         time = self._storage.hybrid_clock.tick(wall_ms)

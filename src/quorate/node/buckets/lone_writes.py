@@ -104,7 +104,7 @@ class LoneWrites:
         if reply is None:
             if self._waiting and not self.to_ask():
                 self._give_up(self._waiting)
-        elif reply.changed <= self._view.bucket_generations.changed:
+        elif reply.changed <= self._view.bucket_epochs.changed:
             self._on_contact(asked_ms)
         else:
             rings = self._coordinator.rings

@@ -16,7 +16,7 @@ from quorate.node.buckets.bucket_epochs import FREED_TOGETHER_MAX
 
 
 class DroppedAsk(PeerMessage, frozen=True, tag=110):
-    """How far have you finished the transactions of dropped bucket generations?"""
+    """How far have you finished the transactions of dropped bucket epochs?"""
 
     id: Count
 
@@ -50,6 +50,6 @@ class ContactAsk(PeerMessage, frozen=True, tag=120):
 class ContactReply(PeerMessage, frozen=True, tag=121):
     id: Count
     changed: Count
-    """`BucketGenerations.changed` of the sender."""
+    """`BucketEpochs.changed` of the sender."""
     live_ms: Count | None
-    """For how long the sender has used the bucket's live bucket generation; None: it cannot tell."""
+    """For how long the sender has used the bucket's live bucket epoch; None: it cannot tell."""

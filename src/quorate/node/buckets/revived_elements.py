@@ -1,8 +1,8 @@
-"""Removes the expired cells that would return when a record loses its siblings (`node.buckets.conversion_rules`).
+"""Removes the expired elements that would return when a record loses its siblings (`node.buckets.conversion_rules`).
 
 A large collection gets a new tree without them, which is made in steps.
 
-Rejected: rewriting the lifetime cells instead (a merge with an older copy could choose their earlier form).
+Rejected: rewriting the lifetime elements instead (a merge with an older copy could choose their earlier form).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.steps import Wait
 from quorate.dynamo.versions.record import Record
-from quorate.node.buckets.conversion_rules import revived_members_before, without_revived_cells
+from quorate.node.buckets.conversion_rules import revived_members_before, without_revived_elements
 from quorate.node.pages.layout import roots_of
 from quorate.node.pages.puts import without_older
 from quorate.node.pages.replica.store import PageStore
@@ -21,9 +21,9 @@ from quorate.node.pages.selections import LongSelection
 
 
 async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: int) -> Record | None:
-    """A settled `record` of any size without those cells. Its pages are stored. None: try again."""
+    """A settled `record` of any size without those elements. Its pages are stored. None: try again."""
     since = revived_members_before(record, now_ms)
-    record = without_revived_cells(record, now_ms)
+    record = without_revived_elements(record, now_ms)
     if not since:
         return record
     pages = store.of(key)
@@ -39,5 +39,5 @@ async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: 
             store.restore(error)
             return None
         else:
-            store.stage(key, roots_of(trimmed.cells), ())  # This node may be no replica.
+            store.stage(key, roots_of(trimmed.elements), ())  # This node may be no replica.
             return trimmed

@@ -1,6 +1,6 @@
 """Removes the ring's entries of buckets that were deleted long ago and are still empty, so that the ring stays small.
 
-Such a name returns to the shared bucket generation, which it may have used before it was deleted. So no member may
+Such a name returns to the shared bucket epoch, which it may have used before it was deleted. So no member may
 hold anything under the name, and no write may be under way. One member takes these steps:
 
 1. It asks all members which of some old names are *vacant*.
@@ -28,7 +28,7 @@ from quorate.dynamo.ring.buckets import BucketSettings
 from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.net.waits import Wait, answers, pause, run, survive, together
 from quorate.node.buckets.bucket_changes import known_everywhere
-from quorate.node.buckets.bucket_epochs import FREED_TOGETHER_MAX, BucketGenerations
+from quorate.node.buckets.bucket_epochs import FREED_TOGETHER_MAX, BucketEpochs
 from quorate.node.buckets.messages import VacantAsk, VacantReply
 from quorate.node.buckets.table_names import BUCKET_PREFIX
 from quorate.node.membership.paxos.decisions import RingDecisions
@@ -58,7 +58,7 @@ class VacantBuckets:
         self._answering = False
         self._due_ms = 0.0
         self._idle_since = 0
-        """`BucketGenerations.changed` at the last round that freed nothing."""
+        """`BucketEpochs.changed` at the last round that freed nothing."""
         self._peers.dispatch.register({VacantAsk: self._on_ask, VacantReply: self._peers.dispatch.on_reply})
 
     def stop(self) -> None:
@@ -70,7 +70,7 @@ class VacantBuckets:
             run(self._while_needed(), lambda _: None)
 
     def _has_work(self) -> bool:
-        table, kept = self._view.bucket_generations, self._ports.options.bucket_entries_kept
+        table, kept = self._view.bucket_epochs, self._ports.options.bucket_entries_kept
         return bool(table.closed) or len(table.buckets) > kept
 
     async def _while_needed(self) -> None:
@@ -82,7 +82,7 @@ class VacantBuckets:
 
     async def _look(self) -> None:
         view, clock = self._view, self._ports.clock
-        table = view.bucket_generations
+        table = view.bucket_epochs
         if table.closed:
             await self._decide(lambda present: _freed(present, 0, []))
         elif (table.changed != self._idle_since or clock.monotonic_ms() >= self._due_ms) and not await self._round():
@@ -94,7 +94,7 @@ class VacantBuckets:
         names = await self._vacant_everywhere(self._candidates(), 0)
         if not names or not await self._decide(lambda present: _closed(present, names)):
             return False
-        table = view.bucket_generations
+        table = view.bucket_epochs
         version, vacant = table.closed_at or 0, list(table.closed or ())
         await known_everywhere(self._ports, view, self._peers, version)
         members = view.ring.members
@@ -106,14 +106,14 @@ class VacantBuckets:
 
         if not await self._decide(freed):
             return False
-        count = sum(name not in view.bucket_generations.buckets for name in vacant)
+        count = sum(name not in view.bucket_epochs.buckets for name in vacant)
         self._ports.count("bucket_entries_freed", count)
         return count > 0
 
     def _candidates(self) -> list[bytes]:
         """A random run of the old entries, so that buckets in use do not hold up the others."""
         metadata = self._view.metadata
-        table = metadata.bucket_generations
+        table = metadata.bucket_epochs
         oldest = sorted(table.buckets, key=lambda name: table.buckets[name].changed)
         surplus = max(0, len(oldest) - self._ports.options.bucket_entries_kept)
         names = [name for name in oldest[:surplus] if _may_be_freed(metadata, name)]
@@ -167,12 +167,12 @@ class VacantBuckets:
     def _is_settled(self) -> bool:
         """True if this node lacks no record, and has none to pass on."""
         coordinator, view = self._coordinator, self._view
-        is_whole = view.serves and not coordinator.fence.reason and not coordinator.filling.partitions
-        moves = bool(coordinator.storage.hints.by_home) or view.ring.transition is not None or self._has_guests()
+        is_whole = view.serves and not coordinator.read_only_mode.reason and not coordinator.bootstrap.partitions
+        moves = bool(coordinator.storage.hints.by_replica) or view.ring.transition is not None or self._has_guests()
         return is_whole and not moves and not self._stopped
 
     async def _with_records(self, names: Sequence[bytes]) -> set[bytes]:
-        """Those of `names` that have a record in any bucket generation. Raises `StorageError`.
+        """Those of `names` that have a record in any bucket epoch. Raises `StorageError`.
 
         Each seek skips all names before the key that it finds, so a store with few buckets needs few.
         """
@@ -203,8 +203,8 @@ def _first_that_reaches(key: bytes, ranges: list[tuple[bytes, bytes]], at: int) 
 
 
 def _may_be_freed(metadata: ClusterMetadata, name: bytes) -> bool:
-    """Cursors of indexes and feeds name the bucket generation, and must stay valid."""
-    table = metadata.bucket_generations
+    """Cursors of indexes and feeds name the bucket epoch, and must stay valid."""
+    table = metadata.bucket_epochs
     entry = table.buckets.get(name)
     is_single = entry is not None and entry.previous is None and entry.staged is None
     return is_single and table.shared.staged is None and name not in metadata.indexes
@@ -212,14 +212,14 @@ def _may_be_freed(metadata: ClusterMetadata, name: bytes) -> bool:
 
 def _closed(present: ClusterMetadata, names: list[bytes]) -> ClusterMetadata:
     closed = [name for name in names if _may_be_freed(present, name)]
-    if not closed or present.bucket_generations.closed:
+    if not closed or present.bucket_epochs.closed:
         raise CallerError("the buckets have changed")
-    return _following(present, present.bucket_generations.with_closed(closed, present.ring.version + 1))
+    return _following(present, present.bucket_epochs.with_closed(closed, present.ring.version + 1))
 
 
 def _freed(present: ClusterMetadata, closed_at: int, vacant: list[bytes]) -> ClusterMetadata:
     """Open all closed names. Those that are `vacant` lose their entry, and a deleted table also its properties."""
-    table = present.bucket_generations
+    table = present.bucket_epochs
     if not table.closed:
         raise CallerError("the buckets are open already")
     names = [name for name in vacant if table.closed_at == closed_at and name in table.closed]
@@ -232,6 +232,6 @@ def _freed(present: ClusterMetadata, closed_at: int, vacant: list[bytes]) -> Clu
     return replace(_following(present, table.without(names)), buckets=replace(present.buckets, buckets=settings))
 
 
-def _following(present: ClusterMetadata, table: BucketGenerations) -> ClusterMetadata:
+def _following(present: ClusterMetadata, table: BucketEpochs) -> ClusterMetadata:
     ring = replace(present.ring, version=present.ring.version + 1)
-    return replace(present, ring=ring, used_bucket_generations=table)
+    return replace(present, ring=ring, used_bucket_epochs=table)

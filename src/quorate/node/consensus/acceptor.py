@@ -12,7 +12,7 @@ from typing import Final
 from quorate.base.errors import DamagedRecord, Overloaded, PeerError, StorageError
 from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot
@@ -22,7 +22,7 @@ from quorate.net.messages import Status
 from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.node.consensus.register_store import Held, marker_after
 from quorate.node.consensus.registers import ROUND_MAX, pending_of, register_of_peer
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.pages.layout import may_be_paged
 
 _OK: Final = int(Status.OK)
@@ -34,8 +34,10 @@ _DAMAGED: Final = int(Status.DAMAGED)
 class Acceptor:
     """Handlers of `RegisterAsk` and `RegisterAccept`."""
 
-    def __init__(self, ports: Ports, fence: Fence, view: ClusterView, rings: RingKeeper, storage: Storage) -> None:
-        self._fence = fence
+    def __init__(
+        self, ports: Ports, read_only_mode: ReadOnlyMode, view: ClusterView, rings: CurrentRing, storage: Storage
+    ) -> None:
+        self._read_only_mode = read_only_mode
         self._view = view
         self._rings = rings
         self._commits = storage.commits
@@ -82,7 +84,7 @@ class Acceptor:
         held = self._held_for(member, message, age_ms)
         if held is None:
             return
-        if register.cells and may_be_paged(body) and self._pages.defers(member, message, age_ms, key, body):
+        if register.elements and may_be_paged(body) and self._pages.defers(member, message, age_ms, key, body):
             return
         synced = (
             self._view.bucket_of(key).synced
@@ -129,7 +131,7 @@ class Acceptor:
             if self._rings.admits(member, message, age_ms) is None:
                 return None
             status = _STALE_RING
-        elif not self._fence.reason and self._view.serves:
+        elif not self._read_only_mode.reason and self._view.serves:
             try:
                 return self._registers.held(message.key)
             except DamagedRecord:

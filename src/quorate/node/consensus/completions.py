@@ -135,5 +135,5 @@ def _without_values(before: GetResult) -> GetResult:
     """An unconditional change of a lifetime reports only whether the key existed, and its previous lifetime."""
     collection = before.collection
     if collection is not None:
-        collection = replace(collection, cells=(replace(collection.cells[0], value=None),), marks=())
+        collection = replace(collection, elements=(replace(collection.elements[0], value=None),), marks=())
     return GetResult(before.context, [replace(sibling, value=b"") for sibling in before.siblings], collection)

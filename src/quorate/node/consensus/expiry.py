@@ -1,4 +1,4 @@
-"""A change of a register's lifetime: a write like any other, in the terms of `node.store.LifetimeRequest`."""
+"""A change of a register's lifetime: a write like any other, in the terms of `node.store.ExpiryRequest`."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from quorate.base.failure import Failure
 from quorate.dynamo.quorum.requests import PutReply, PutRequest, PutResult
 from quorate.node.crdt.changes import ALWAYS, ASSIGN, GET_AND_EXPIRE, IF_PRESENT, Change
 from quorate.node.crdt.elements import EXPIRY
-from quorate.node.store import LifetimeRequest, LifetimeResult
+from quorate.node.store import ExpiryRequest, ExpiryResult
 
 
-def change_register_lifetime(
+def change_register_expiry(
     put: Callable[[PutRequest, PutReply], None],
-    request: LifetimeRequest,
+    request: ExpiryRequest,
     timeout_ms: int,
-    reply: Callable[[LifetimeResult | Failure], None],
+    reply: Callable[[ExpiryResult | Failure], None],
 ) -> None:
     def on_changed(result: PutResult | Failure) -> None:
         if isinstance(result, Failure):
@@ -23,7 +23,7 @@ def change_register_lifetime(
             return
         before = result.before
         assert before is not None, "a change of the lifetime tells what there was"
-        reply(LifetimeResult(before.siblings, before.collection, result.done))
+        reply(ExpiryResult(before.siblings, before.collection, result.done))
 
     # Only the receipt of a conditional write keeps the value, which a repeat must return
     # (`node.consensus.completions`).

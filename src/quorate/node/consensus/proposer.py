@@ -3,7 +3,7 @@
 Three phases, each with one question to all replicas. Nearly every operation needs one of them only:
 
 - *accept*, if this node has written the key last: it goes on in its round. So clients' requests for a key go to its
-  first replica that can be used, as with cells.
+  first replica that can be used, as with elements.
 - *look*, if nothing is to be changed: what a majority holds alike as its vote was decided.
 - *prepare*, and then accept: else.
 
@@ -196,16 +196,16 @@ class RegisterOperation:
         if not (bucket.serialised and placement.coordinates):
             self._fail("unavailable", "the key has moved to other nodes" if bucket.serialised else _CONVERTED)
             return
-        if view.has_bucket_generations and coordinator.live_buckets.ends(key, self._requests):
+        if view.has_bucket_epochs and coordinator.live_buckets.ends(key, self._requests):
             self._fail("unavailable", RETIRED)
             return
-        self._sides = placement.sides or (placement.homes,)
-        others = placement.other_homes
+        self._sides = placement.sides or (placement.write_replicas,)
+        others = placement.other_write_replicas
         if bucket.converting:  # Every copy must accept, in every region: each is read as it is after the switch.
-            self._sides = tuple([(member,) for member in placement.keepers])
-            others = tuple([member for member in placement.keepers if member != coordinator.ports.number])
-        if coordinator.fence.reason:
-            self._fail("unavailable", f"this node is fenced: {coordinator.fence.reason}")
+            self._sides = tuple([(member,) for member in placement.all_replicas])
+            others = tuple([member for member in placement.all_replicas if member != coordinator.ports.number])
+        if coordinator.read_only_mode.reason:
+            self._fail("unavailable", f"this node is fenced: {coordinator.read_only_mode.reason}")
             return
         try:
             self._held = self._registers.held(key)
@@ -223,7 +223,7 @@ class RegisterOperation:
             self._prepare()
 
     def _rehearse(self, wanted: Unrehearsed, pages: PageSet, minted: Actor) -> None:
-        """Work out a long write in steps, and begin again. `minted`: as in `Rehearsal`."""
+        """Work out a long write in steps, and begin again. `minted`: as in `IncrementalWrite`."""
         coordinator, one = self._coordinator, self._requests[0]
         coordinator.peers.requests.close(self._id)
         self._id, self._awaited = 0, []
@@ -272,18 +272,18 @@ class RegisterOperation:
         if pages is not None and pages.rehearsal is not None:
             events.minted = pages.rehearsal.minted
         else:
-            pages = coordinator.storage.pages.of(self._key) if self._may_meet_cells(base) else None
+            pages = coordinator.storage.pages.of(self._key) if self._may_meet_elements(base) else None
         if pages is not None:  # Requests that were proposed together must stay together.
             pages.rehearses = self._rehearsals < REHEARSALS_MAX and (not self._proposed or len(self._requests) == 1)
         return RegisterValue(events.next, clock, self._key, base, self._bucket.ttl_ms, pages, fanout), events
 
-    def _may_meet_cells(self, base: Record | None) -> bool:
+    def _may_meet_elements(self, base: Record | None) -> bool:
         """False if the key and all requests have only plain values, which need no pages."""
         for one in self._requests:
             request = one.request
             if isinstance(request, PutRequest) and (request.changes or request.step is not None):
                 return True
-        return base is not None and bool(base.cells)
+        return base is not None and bool(base.elements)
 
     def _proposer(self) -> int:
         return make_actor(self._coordinator.ports.number, self._coordinator.storage.epochs.born)
@@ -399,7 +399,7 @@ class RegisterOperation:
         bucket = self._bucket
         if is_copied(bucket.scheme):
             placement = bucket.placement_of(self._key)
-            self._coordinator.far_copies.send(self._key, self._body, bucket.flags, placement, None, self._push)
+            self._coordinator.cross_region.send(self._key, self._body, bucket.flags, placement, None, self._push)
 
     def _look_at_others(self) -> None:
         """Go on by another way if no majority can come of this phase."""
@@ -677,7 +677,7 @@ class RegisterOperation:
         try:
             for one in requests:
                 if isinstance(one.outcome, Blocked):
-                    coordinator.gate.block(self._key, one)
+                    coordinator.lock_table.block(self._key, one)
                 else:
                     one.answer(one.outcome)
         finally:

@@ -243,7 +243,7 @@ class RegisterStore:
         """Take in a copy that came by repair or transfer; `callback(argument, durable)` follows. Raises `StorageError`,
         `PeerError`."""
         theirs = register_of_peer(body)
-        if theirs.cells:
+        if theirs.elements:
             self._records.pages.require(key, theirs)
         try:
             held = self.held(key)

@@ -38,7 +38,7 @@ from quorate.node.consensus.registers import operations_of, pending_of, refused_
 from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT, IF_UNCHANGED, Change, is_long
 from quorate.node.crdt.elements import EXPIRY, has_names
 from quorate.node.expiry.key_epochs import has_expired
-from quorate.node.pages.incremental_write import Rehearsal, Unrehearsed
+from quorate.node.pages.incremental_write import IncrementalWrite, Unrehearsed
 from quorate.node.pages.layout import roots_of
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.partial_records import RecordWrite
@@ -121,10 +121,10 @@ class RegisterValue:
     def advance(self) -> None:
         """Give the register a new version. Its value and its lifetime stay."""
         record = self.record
-        if record is not None and record.cells:
+        if record is not None and record.elements:
             actor = self.next_event(record)[0]
             self.dot = (actor, end_of_block(record.clock.get(actor, 0)) + 1)
-            self.record = shortened(Record({**record.clock, actor: self.dot[1]}, record.siblings, record.cells))
+            self.record = shortened(Record({**record.clock, actor: self.dot[1]}, record.siblings, record.elements))
         elif record is not None and record.siblings:
             last = record.siblings[-1]
             self._write(last.value, last.content_type, last.kind, last.expiry_ms, last.operation)
@@ -174,7 +174,7 @@ class RegisterValue:
     def _read(self) -> GetResult:
         found = got(self.record, self._name, self._clock.wall_ms())
         if found.collection is not None and self.pages.made:
-            self.pages.shown += roots_of(found.collection.cells)
+            self.pages.shown += roots_of(found.collection.elements)
         return found
 
     def _repeated(self, request: PutRequest) -> PutResult | Failure | None:
@@ -185,7 +185,7 @@ class RegisterValue:
         if operation in self.refused:
             return self._refused()
         done = done_before(record, request)
-        if done is not None and not record.cells:  # These were added since.
+        if done is not None and not record.elements:  # These were added since.
             return self._done()
         if done is not None or operation in self.operations or has_ended(record, operation):
             if done is None and not request.repeated:
@@ -218,7 +218,7 @@ class RegisterValue:
         actor, time = self.next_event(self.record)
         record = update(self.record, seen, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
         if has_long_list(record):  # From before a change of `conflicts`.
-            record = Record(record.clock, [with_needed_retries(record.siblings[0], 0, self._rules)], record.cells)
+            record = Record(record.clock, [with_needed_retries(record.siblings[0], 0, self._rules)], record.elements)
         self.record = shortened(record)
         self.dot = (actor, self.record.clock[actor])
         if operation and operation not in self.operations:
@@ -235,18 +235,18 @@ class RegisterValue:
     def _change(self, changes: tuple[Change, ...]) -> PutResult:
         if len(changes) == 1 and changes[0].name == EXPIRY:
             return self._change_lifetime(changes[0])
-        return self._done(self._write_cells(changes))
+        return self._done(self._write_elements(changes))
 
-    def _write_cells(self, changes: tuple[Change, ...]) -> tuple[object, ...]:
+    def _write_elements(self, changes: tuple[Change, ...]) -> tuple[object, ...]:
         event = (*self.next_event(self.record), self._clock.wall_ms())
         if self.pages.rehearses and is_long(changes) and self.fanout:
             last = self.pages.rehearsal
             if last is None or not last.is_of(self.record, changes, event[0], True):
-                raise Unrehearsed(Rehearsal(self.record, changes, event, True), self._rules)
+                raise Unrehearsed(IncrementalWrite(self.record, changes, event, True), self._rules)
         write = RecordWrite(self.pages, self.record, changes, event, self._rules, self.fanout)
-        outcomes = tuple(write.cells.apply(changes))
-        if write.cells.changed:
-            self.record, self.dot = shortened(write.result()), write.cells.dot
+        outcomes = tuple(write.elements.apply(changes))
+        if write.elements.changed:
+            self.record, self.dot = shortened(write.result()), write.elements.dot
         return outcomes
 
     def _change_lifetime(self, change: Change) -> PutResult:
@@ -255,8 +255,8 @@ class RegisterValue:
         assert isinstance(expiry_ms, int)
         if record is None or not before.found or not _may_expire(before, expiry_ms, change.conditions):
             return PutResult(before.context, 0, (None,), False, before)
-        if has_names(record.cells):
-            self._write_cells((Change(change.action, EXPIRY, expiry_ms),))
+        if has_names(record.elements):
+            self._write_elements((Change(change.action, EXPIRY, expiry_ms),))
         else:
             value = before.siblings[-1]
             kind = kind_of(expiry_ms, True) if expiry_ms or before.own_expiry_ms or self._rules.ttl_ms else value.kind

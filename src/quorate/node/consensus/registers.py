@@ -75,12 +75,12 @@ def encode_register(
     siblings = aliased(clock, record.siblings)
     if trace:
         last = trace if pending is None else trace | _HAS_PENDING
-        return _encode([clock, siblings, record.cells, ballot, operations, refused, senders, pending, last])
+        return _encode([clock, siblings, record.elements, ballot, operations, refused, senders, pending, last])
     if pending is not None:
-        return _encode([clock, siblings, record.cells, ballot, operations, refused, senders, pending])
+        return _encode([clock, siblings, record.elements, ballot, operations, refused, senders, pending])
     if not senders:
-        return _encode([clock, siblings, record.cells, ballot, operations, refused])
-    return _encode([clock, siblings, record.cells, ballot, operations, refused, senders])
+        return _encode([clock, siblings, record.elements, ballot, operations, refused])
+    return _encode([clock, siblings, record.elements, ballot, operations, refused, senders])
 
 
 def shortened(record: Record) -> Record:
@@ -92,10 +92,10 @@ def shortened(record: Record) -> Record:
     clock = record.clock
     if len(clock) <= CLOCK_ENTRIES_MAX:
         return record
-    standing = {*[sibling.actor for sibling in record.siblings], *[cell.actor for cell in record.cells]}
-    for cell in record.cells[-8:]:
-        if isinstance(cell.value, Paged):
-            standing.update([writer[0] for writer in cell.value.writers])
+    standing = {*[sibling.actor for sibling in record.siblings], *[element.actor for element in record.elements]}
+    for element in record.elements[-8:]:
+        if isinstance(element.value, Paged):
+            standing.update([writer[0] for writer in element.value.writers])
     later: dict[int, int] = {}
     """Member → how many actors it has that are later than the one that is looked at."""
     places: list[tuple[int, Actor]] = []
@@ -105,7 +105,7 @@ def shortened(record: Record) -> Record:
         later[member] = later.get(member, 0) + 1
     standing.update([actor for _, actor in sorted(places)[: CLOCK_ENTRIES_MAX // 2]])
     clock = {actor: counter for actor, counter in clock.items() if actor in standing}
-    return Record(clock, record.siblings, record.cells)
+    return Record(clock, record.siblings, record.elements)
 
 
 def decode_register(body: bytes) -> Register:
@@ -138,7 +138,7 @@ def latest(registers: Sequence[Record], merge: Merge = sync) -> Record:
     record = resolve_last_write_wins(reduce(merge, found))
     if len(record.siblings) < 2:
         return record
-    return Record(record.clock, representatives(record.siblings)[:1], record.cells)
+    return Record(record.clock, representatives(record.siblings)[:1], record.elements)
 
 
 def _counting(registers: Sequence[Record]) -> Sequence[Record]:

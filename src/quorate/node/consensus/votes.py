@@ -39,13 +39,13 @@ from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
 from quorate.net.dispatch import Handler
 from quorate.node.consensus.messages import Renewal
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.paxos.ledger import Memory
 from quorate.storage.documents import opened, sealed
@@ -67,16 +67,16 @@ class RegisterVotes:
         ports: Ports,
         view: ClusterView,
         peers: Peers,
-        rings: RingKeeper,
+        rings: CurrentRing,
         storage: Storage,
-        filling: Filling,
+        bootstrap: Bootstrap,
         decisions: RingDecisions,
     ) -> None:
         self._ports = ports
         self._view = view
         self._peers = peers
         self._rings = rings
-        self._filling = filling
+        self._bootstrap = bootstrap
         self._decisions = decisions
         self._asked_ms = -RENEWAL_INTERVAL_MS
         self._looking = False
@@ -121,13 +121,13 @@ class RegisterVotes:
 
     def _forget_all(self) -> None:
         if self._ports.options.anti_entropy_interval_ms <= 0:
-            return  # It serves what it has, as in `Filling`.
+            return  # It serves what it has, as in `Bootstrap`.
         self._damaged = None
         self._abstain()
 
     def _on_damaged(self, key: bytes) -> None:
         """What was accepted under `key` is forgotten. Raises `StorageError`."""
-        if len(self._view.bucket_of(key).placement_of(key).keepers) == 1:
+        if len(self._view.bucket_of(key).placement_of(key).all_replicas) == 1:
             return  # No other replica can refill it, and the other keys need not wait.
         self._may_be_new = False
         if self._ports.options.anti_entropy_interval_ms <= 0:
@@ -151,7 +151,7 @@ class RegisterVotes:
             return True
         if self._emptied.version and not self._rings.founded and self._emptied.covers(key):
             return True
-        partitions = self._filling.partitions
+        partitions = self._bootstrap.partitions
         return bool(partitions) and key[0] << 8 | key[1] in partitions and self._view.bucket_of(key).n > 1
 
     def _has_forgotten(self) -> bool:
@@ -191,7 +191,7 @@ class RegisterVotes:
         elif self._forgotten == _EVERY_VERSION:
             self._note(version)
         elif version > self._forgotten:
-            self._filling.begin(self._damaged)
+            self._bootstrap.begin(self._damaged)
             self._note(None)
             log.info("voting again on keys of conflicts=none buckets, as soon as their copies are filled")
         else:

@@ -55,7 +55,7 @@ class Watches:
         """Renew a watch, or close it if `seen` is None."""
         coordinator, (bucket, name) = self._coordinator, watch.key
         partition, placement = coordinator.place(coordinator.view.bucket(bucket), bucket, name)
-        key = storage_key(partition, coordinator.view.bucket_generations.live(bucket), name)
+        key = storage_key(partition, coordinator.view.bucket_epochs.live(bucket), name)
         replica = 0 if seen is None else next(iter(coordinator.peers.in_order(placement.replicas)), 0)
         if watch.replica != replica:
             self._send(watch.replica, WatchKey(watch.number, key))

@@ -1,10 +1,11 @@
 """What this node knew of a key when it first heard of a put from someone other than the put's coordinator.
 
 Repair, or an increment that has read the put, can overtake it. When the put itself arrives, the record does not show
-whether its cells came before it or after it, and under skewed clocks their times do not either. The earlier clock does
-(`dynamo.quorum.second_round`).
+whether its elements came before it or after it, and under skewed clocks their times do not either. The earlier clock
+does (`dynamo.quorum.second_round`).
 
-Without an entry, the replica reports the cells. The put removes them, or has an unknown outcome if they may be later.
+Without an entry, the replica reports the elements. The put removes them, or has an unknown outcome if they may be
+later.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ NOTHING_KNOWN: Final[VersionVector] = {}
 
 def _shows_race(known: VersionVector, theirs: Record) -> bool:
     """True if `theirs` brings a put that may not have replaced everything else."""
-    is_alone = len(theirs.siblings) == 1 and not has_names(theirs.cells) and descends(theirs.clock, known)
+    is_alone = len(theirs.siblings) == 1 and not has_names(theirs.elements) and descends(theirs.clock, known)
     if is_alone and not covers(known, *theirs.siblings[0].dot):
         return False
     return bool(put_writers(theirs, known))
@@ -42,7 +43,7 @@ class Arrivals:
         self.raced: OrderedDict[bytes, None] = OrderedDict()
         """The keys in which a put has met other writes, so its second round may follow (`node.crdt.open_puts`)."""
         self.may_lack_writes: Callable[[bytes], bool] = lambda key: False
-        """True while this node's copy of the key is being filled: older cells may then arrive after a put."""
+        """True while this node's copy of the key is being filled: older elements may then arrive after a put."""
 
     def note(self, key: bytes, known: VersionVector, theirs: Record) -> None:
         """This node merges `theirs` into a record with the clock `known`."""

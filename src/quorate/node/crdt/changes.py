@@ -1,4 +1,4 @@
-"""Changes of cells: what a typed write asks for (`node.crdt.writes` does it)."""
+"""Changes of elements: what a typed write asks for (`node.crdt.writes` does it)."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from quorate.base.limits import (
     RECORD_BYTES_MAX,
 )
 from quorate.base.ranges import Amount, Body
-from quorate.dynamo.versions.record_types import CellName, CellValue, Context, VersionVector
+from quorate.dynamo.versions.record_types import Context, ElementName, ElementValue, VersionVector
 from quorate.node.crdt import rescoring
 from quorate.node.crdt.elements import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, score_in
 
 ASSIGN: Final = 0
-"""Replace what the cell holds. Answered by `ADDED`, `CHANGED` or `UNCHANGED`."""
+"""Replace what the element holds. Answered by `ADDED`, `CHANGED` or `UNCHANGED`."""
 REMOVE: Final = 1
 """Answered by 1 if there was anything, else 0. An empty `value` marks a pop, which a sorted set
 answers by the member's score instead of 1."""
 ADD: Final = 2
-"""Add a number to what the cell holds. Answered by the sum: text, if a fraction is added to text. What is added to a
+"""Add a number to what the element holds. Answered by the sum: text, if a fraction is added to text. What is added to a
 score, and the new score, may be infinite, so both are as `node.crdt.elements.score_of` has them."""
 RAISE: Final = 3
 """Raise each byte to this one if it is lower. Answered by 1 if any was, else 0."""
@@ -37,8 +37,8 @@ EXCHANGE: Final = 5
 """Replace everything by the string `value`, or by nothing if that is None. The name is empty, except in
 `string_with_type`. Answered by the string that was there, or None."""
 WITHDRAW: Final = 6
-"""Remove `value`, which a client has read in the cell, or in a string if the name is `node.crdt.elements.COUNTER`, and
-has put elsewhere. What was added to a number since then stays. A value that was replaced since then stays as it is.
+"""Remove `value`, which a client has read in the element, or in a string if the name is `node.crdt.elements.COUNTER`,
+and has put elsewhere. What was added to a number since then stays. A value that was replaced since then stays as it is.
 Answered by 1 if anything was removed, else 0. It cannot tell an equal value that was written later, so `REMOVE_SEEN` is
 used where it can be."""
 REMOVE_SEEN: Final = 7
@@ -55,10 +55,10 @@ ADOPT: Final = 11
 empty if there is none. Only a lifetime may follow."""
 PATCH: Final = 12
 """Write `value` into the string, or after it (`patch`). Answered by the new length."""
-KEEP_LIFETIME: Final = 13
+KEEP_EXPIRY: Final = 13
 """The last change of a request that writes a string: the key keeps the lifetime that it had before the request
 (`node.expiry.kept_expiry`)."""
-SWAP_LIFETIME: Final = 14
+SWAP_EXPIRY: Final = 14
 """As an `ASSIGN` of `node.crdt.elements.EXPIRY`, but answered by the expiry that the key had (0: none)."""
 GET_AND_EXPIRE: Final = 15
 """The same for a string or counter only, and answered by its value."""
@@ -85,12 +85,12 @@ IF_SCORE_WITHIN: Final = 64
 
 
 class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Of one cell. The answer is None if the conditions are not met, as far as the coordinator knows: two that change a
-    cell at the same time may both be told that they were."""
+    """Of one element. The answer is None if the conditions are not met, as far as the coordinator knows: two that
+    change a element at the same time may both be told that they were."""
 
     action: Annotated[int, Meta(ge=ASSIGN, le=RESCORE)]
-    name: CellName
-    value: CellValue = None
+    name: ElementName
+    value: ElementValue = None
     conditions: Annotated[int, Meta(ge=0, le=127)] = 0
 
     @property
@@ -114,7 +114,7 @@ NOT_CONTINUED: Final = (
 )
 NO_MARKS: Final = "the bucket or the feature level has changed since the key was read"
 """The refusal of a `REMOVE_SEEN` where marks cannot be stored. The sender knows it by this text, in all releases."""
-KEEP: Final = Change(KEEP_LIFETIME, EXPIRY)
+KEEP: Final = Change(KEEP_EXPIRY, EXPIRY)
 Changes = Annotated[tuple[Change, ...], Meta(max_length=CHANGES_MAX)]
 Outcome = Amount | Body | None
 """Of one change."""
@@ -176,12 +176,12 @@ def content_type_in(change: Change) -> str:
     return change.name[1:].decode(errors="replace")[:CONTENT_TYPE_BYTES_MAX]
 
 
-def keeps_lifetime(changes: tuple[Change, ...]) -> bool:
-    return len(changes) > 1 and changes[-1].action == KEEP_LIFETIME
+def keeps_expiry(changes: tuple[Change, ...]) -> bool:
+    return len(changes) > 1 and changes[-1].action == KEEP_EXPIRY
 
 
 def writes_stream(changes: tuple[Change, ...]) -> bool:
-    """True if these changes are for a stream. Only a `CLEAR` can come before its cells."""
+    """True if these changes are for a stream. Only a `CLEAR` can come before its elements."""
     if len(changes) > 1 and changes[1].name.startswith(STREAM):
         return True
     return len(changes) > 0 and changes[0].name.startswith(STREAM)
@@ -205,7 +205,7 @@ def are_possible(changes: tuple[Change, ...]) -> bool:
     """Could a node ask for these? What a peer forwards may be anything that has the right types."""
     if adopts(changes):
         return changes[0] == DELETE[0] and all(one.name == EXPIRY and _is_possible(one) for one in changes[2:])
-    if keeps_lifetime(changes):
+    if keeps_expiry(changes):
         return changes[-1] == KEEP and _writes_string(changes[:-1])
     return all(map(_is_possible, changes))
 
@@ -230,7 +230,7 @@ def _is_possible(change: Change) -> bool:
     if change.action == RESCORE:
         return kind == SORTED_SET and change.conditions in (ALWAYS, IF_PRESENT) and rescoring.is_valid(value)
     if change.action >= ADOPT:
-        return change.action in (SWAP_LIFETIME, GET_AND_EXPIRE) and change.name == EXPIRY and isinstance(value, int)
+        return change.action in (SWAP_EXPIRY, GET_AND_EXPIRE) and change.name == EXPIRY and isinstance(value, int)
     if change.action == REMOVE_SEEN:
         return isinstance(value, bytes)
     if change.action in (CLAIM_SOURCE, CLAIM_TARGET, RELEASE):

@@ -18,9 +18,9 @@ from __future__ import annotations
 
 from quorate.dynamo.versions.dotted_version_vectors import context_of
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import Lifetime, Record
+from quorate.dynamo.versions.record_types import Expiry, Record
 from quorate.node.crdt.changes import IF_UNCHANGED, ONLY_IF_ABSENT, Change, adopts
-from quorate.node.crdt.elements import lifetime_cells
+from quorate.node.crdt.elements import lifetime_elements
 from quorate.node.pages import adoption
 
 
@@ -35,9 +35,9 @@ def can_follow(record: Record | None, time: int, now_ms: int) -> bool:
     if record is None:
         return True
     ends = [one.expiry_ms for one in record.siblings]
-    for cell in lifetime_cells(record.cells):
-        if isinstance(cell.value, Lifetime):
-            ends.append(cell.value.expiry_ms)
-        elif isinstance(cell.value, int):
-            ends.append(abs(cell.value))
+    for element in lifetime_elements(record.elements):
+        if isinstance(element.value, Expiry):
+            ends.append(element.value.expiry_ms)
+        elif isinstance(element.value, int):
+            ends.append(abs(element.value))
     return time > context_of(record).time and not any(time >> LOGICAL_BITS < end <= now_ms for end in ends)

@@ -2,28 +2,28 @@
 
 GETSET leaves a plain string, whose lifetime begins with it. A replica that has not heard of it counts on under the old
 lifetime, and may see that end. The merge would then hide those increments, although the key has always existed on
-this side, and no client has got them. So the new string has a cell `LATEST` that still claims the old generation
+this side, and no client has got them. So the new string has an element `LATEST` that still claims the old generation
 (`node.expiry.key_epochs`), and so has each string that follows it in the same way.
 """
 
 from __future__ import annotations
 
-from quorate.dynamo.versions.record_types import LIFETIME_CHANGED, Lifetime, Record
-from quorate.node.crdt.elements import EXPIRY, LATEST, cells_of
-from quorate.node.expiry.key_epochs import Generation, is_boundary
+from quorate.dynamo.versions.record_types import EXPIRY_CHANGED, Expiry, Record
+from quorate.node.crdt.elements import EXPIRY, LATEST, elements_of
+from quorate.node.expiry.key_epochs import KeyEpoch, is_boundary
 
 
-def claimed_since(record: Record, found: Generation) -> int:
+def claimed_since(record: Record, found: KeyEpoch) -> int:
     """When the generation of the plain strings in `found` began, as an HLC time."""
     since = found.since
-    for cell in cells_of(record.cells, LATEST) if found.siblings else ():
-        # The drain has written this cell, or a later change of the lifetime. An earlier one is of another value.
-        if isinstance(cell.value, Lifetime) and cell.time >= found.since and not is_boundary(cell):
-            since = min(since, cell.value.since)
+    for element in elements_of(record.elements, LATEST) if found.siblings else ():
+        # The drain has written this element, or a later change of the lifetime. An earlier one is of another value.
+        if isinstance(element.value, Expiry) and element.time >= found.since and not is_boundary(element):
+            since = min(since, element.value.since)
     return since
 
 
-def since_after_drain(record: Record, found: Generation, time: int) -> int:
+def since_after_drain(record: Record, found: KeyEpoch, time: int) -> int:
     """When the generation begins of a number that replaces `found` at the HLC `time`; `time`: it is a new one.
 
     The claim reaches back to the beginning, because a replica that has seen the old lifetime end drops its own.
@@ -33,8 +33,8 @@ def since_after_drain(record: Record, found: Generation, time: int) -> int:
     return found.since if is_continued or found.expiry_ms or _may_be_prolonged(record, found) else time
 
 
-def _may_be_prolonged(record: Record, found: Generation) -> bool:
+def _may_be_prolonged(record: Record, found: KeyEpoch) -> bool:
     """Has a command changed the lifetime?"""
-    if any(cell.time >= found.since for cell in cells_of(record.cells, EXPIRY)):
+    if any(element.time >= found.since for element in elements_of(record.elements, EXPIRY)):
         return True
-    return any(one.kind // LIFETIME_CHANGED > 1 for one in found.siblings)  # Some puts begin at 1.
+    return any(one.kind // EXPIRY_CHANGED > 1 for one in found.siblings)  # Some puts begin at 1.

@@ -1,7 +1,8 @@
 """Collections as records, so that a command on one member need not decode all the others.
 
-Decoding takes a third of a microsecond for each cell: more than all else that a command does, from some dozen cells on.
-Records with fewer are decoded each time, which costs less than remembering them, unless they name a tree of pages.
+Decoding takes a third of a microsecond for each element: more than all else that a command does, from some dozen
+elements on. Records with fewer are decoded each time, which costs less than remembering them, unless they name a tree
+of pages.
 
 Two generations, as in `record_cache`: what is used often comes back early in each of them.
 """
@@ -54,7 +55,7 @@ class DecodedRecords:
 
     def remember(self, key: bytes, body: bytes, record: Record) -> None:
         """`body` is `record` if it is decoded, and will be needed again."""
-        if not record.cells or (len(body) < LARGE_BYTES and not is_paged(record)):
+        if not record.elements or (len(body) < LARGE_BYTES and not is_paged(record)):
             return
         before = self._young.get(key)
         if before is None:

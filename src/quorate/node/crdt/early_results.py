@@ -1,4 +1,4 @@
-"""Spares a forwarded write of cells its last message.
+"""Spares a forwarded write of elements its last message.
 
 The node that has forwarded the write is usually a replica, so its copy and the coordinator's make w=2. The coordinator
 sends it the result ahead of the record. If that record directly follows its own, it stores the record, replies to its

@@ -1,8 +1,8 @@
 """What has changed from one encoded record to the next: all that a replica needs which holds the first.
 
-A command on a collection changes some bytes among many: one cell, and the record's clock at the beginning. The edits
-are found by comparing bytes, not cells. So they are right for any record, and the replica decodes nothing: it applies
-them, and the digest proves that it has what the coordinator has.
+A command on a collection changes some bytes among many: one element, and the record's clock at the beginning. The edits
+are found by comparing bytes, not elements. So they are right for any record, and the replica decodes nothing: it
+applies them, and the digest proves that it has what the coordinator has.
 
 Rejected: a general algorithm for shortest edits, which takes longer than sending the record.
 """
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 _PROBE_BYTES: Final = 48
-"""Equal bytes that are taken for the same place: more than two neighbouring cells have in common."""
+"""Equal bytes that are taken for the same place: more than two neighbouring elements have in common."""
 _BLOCK_BYTES: Final = 32
 """Fewer bytes are compared one by one, which is cheaper than slicing them."""
 _FORWARDS: Final = 1

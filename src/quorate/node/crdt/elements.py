@@ -1,13 +1,13 @@
-"""What the cells of a record mean: hashes, lists, sets, sorted sets, counters, HyperLogLogs.
+"""What the elements of a record mean: hashes, lists, sets, sorted sets, counters, HyperLogLogs.
 
-A typed value is a set of *cells*, each with a name: the field of a hash, the member of a set. An event is one write. It
-leaves something in each cell that it changes. `node.crdt.merge` merges two replicas' cells and knows nothing of types;
-this module reads them:
+A typed value is a set of *elements*, each with a name: the field of a hash, the member of a set. An event is one write.
+It leaves something in each element that it changes. `node.crdt.merge` merges two replicas' elements and knows nothing
+of types; this module reads them:
 
-- what was *assigned* to a cell is read as the latest of it, as with last-write-wins. A member of a set is there as long
-  as anything stands, so a concurrent add wins over a remove;
-- what was *added* to a cell stands beside that, as partial sums, each of which only its actor continues
-  (`node.crdt.sums`). The cell is read as the assigned number plus all sums;
+- what was *assigned* to an element is read as the latest of it, as with last-write-wins. A member of a set is there as
+  long as anything stands, so a concurrent add wins over a remove;
+- what was *added* to an element stands beside that, as partial sums, each of which only its actor continues
+  (`node.crdt.sums`). The element is read as the assigned number plus all sums;
 - a string and its counter are one value: INCR adds to the latest sibling.
 
 One key has one type for its readers. If two were written concurrently, the one that was changed last is shown. The
@@ -24,21 +24,21 @@ from struct import Struct
 from typing import Final
 
 from quorate.base.numbers import number_of, text_of, total
-from quorate.dynamo.versions.record_types import Cell, Cells, CellValue, MarkedSum, Sibling, StoredValue, Sum
+from quorate.dynamo.versions.record_types import Element, Elements, ElementValue, MarkedSum, Sibling, StoredValue, Sum
 from quorate.node.crdt.hyperloglog import REGISTERS
 
 LATEST: Final = b""
-"""Every write of cells assigns this one. It shows the time of the write, even of a removal, and the lifetime that the
-write saw (`node.expiry.key_epochs`). It comes first in the order of the names."""
+"""Every write of elements assigns this one. It shows the time of the write, even of a removal, and the lifetime that
+the write saw (`node.expiry.key_epochs`). It comes first in the order of the names."""
 MARK: Final = b" "
 """The names of marks (`node.crdt.sums`) begin with this. They come next."""
 EXPIRY: Final = b"!"
-"""The lifetime that a command has given to the key: one cell. The values follow it."""
+"""The lifetime that a command has given to the key: one element. The values follow it."""
 COUNTER: Final = b"c"
-"""What was added to a string: one cell."""
+"""What was added to a string: one element."""
 HASH: Final = b"h"
 HYPERLOGLOG: Final = b"l"
-"""One name, whose cells are read as the greatest of each register. A log may follow the registers
+"""One name, whose elements are read as the greatest of each register. A log may follow the registers
 (`node.crdt.sketches`)."""
 LIST: Final = b"p"
 """Only in buckets without conflicts. The names are the places of the elements."""
@@ -78,7 +78,7 @@ _unpack_score: Final = _SCORE.unpack
 
 
 def score_of(number: float) -> bytes:
-    """A sorted set's score, as it is assigned to a cell."""
+    """A sorted set's score, as it is assigned to an element."""
     return _SCORE.pack(number)
 
 
@@ -90,11 +90,11 @@ def score_in(value: StoredValue) -> float:
     return score
 
 
-def lone_scores(cells: Cells) -> list[float]:
-    """The scores in these cells of a sorted set, of which no two have the same name."""
+def lone_scores(elements: Elements) -> list[float]:
+    """The scores in these elements of a sorted set, of which no two have the same name."""
     return [
-        _unpack_score(cell.value)[0] if isinstance(cell.value, bytes) else float(amount_in(cell.value) or 0)
-        for cell in cells
+        _unpack_score(element.value)[0] if isinstance(element.value, bytes) else float(amount_in(element.value) or 0)
+        for element in elements
     ]
 
 
@@ -109,57 +109,58 @@ def amount_in(value: StoredValue) -> int | float | None:
     return value if isinstance(value, (int, float)) else None
 
 
-def amounts_in(cells: Sequence[Cell]) -> list[int | float]:
-    """The amounts of the partial sums among `cells`."""
-    return [amount for cell in cells if (amount := amount_in(cell.value)) is not None]
+def amounts_in(elements: Sequence[Element]) -> list[int | float]:
+    """The amounts of the partial sums among `elements`."""
+    return [amount for element in elements if (amount := amount_in(element.value)) is not None]
 
 
-def index_of_name(cells: Cells, name: bytes) -> int:
-    """Where the first cell with this name is, or would be. Compiled, this is faster than `bisect` with a key."""
-    low, high = 0, len(cells)
+def index_of_name(elements: Elements, name: bytes) -> int:
+    """Where the first element with this name is, or would be. Compiled, this is faster than `bisect` with a key."""
+    low, high = 0, len(elements)
     while low < high:
         middle = (low + high) >> 1
-        if cells[middle].name < name:
+        if elements[middle].name < name:
             low = middle + 1
         else:
             high = middle
     return low
 
 
-def cells_of(cells: Cells, name: bytes) -> Cells:
+def elements_of(elements: Elements, name: bytes) -> Elements:
     """Those that are named so."""
-    at = index_of_name(cells, name)
+    at = index_of_name(elements, name)
     end = at
-    while end < len(cells) and cells[end].name == name:
+    while end < len(elements) and elements[end].name == name:
         end += 1
-    return cells[at:end]
+    return elements[at:end]
 
 
-def cells_of_type(cells: Cells, kind: bytes) -> Cells:
+def elements_of_type(elements: Elements, kind: bytes) -> Elements:
     """Those of one type."""
-    begin = _values_begin(cells)
-    if begin < len(cells) and cells[begin].name[:1] == kind == cells[-1].name[:1]:
-        return cells[begin:]
-    return cells[index_of_name(cells, kind) : index_of_name(cells, _after(kind))]
+    begin = _values_begin(elements)
+    if begin < len(elements) and elements[begin].name[:1] == kind == elements[-1].name[:1]:
+        return elements[begin:]
+    return elements[index_of_name(elements, kind) : index_of_name(elements, _after(kind))]
 
 
 def _after(kind: bytes) -> bytes:
     return bytes([kind[0] + 1])
 
 
-def value_of(cells: Sequence[Cell]) -> CellValue:
-    """What the cells of one name hold together: bytes, a number in a sorted set or a counter, None for a set's member.
+def value_of(elements: Sequence[Element]) -> ElementValue:
+    """What the elements of one name hold together: bytes, a number in a sorted set or a counter, None for a set's
+    member.
 
     There is at least one.
     """
-    first = cells[0]
+    first = elements[0]
     kind, value = first.name[:1], first.value
     if kind == HYPERLOGLOG:
-        return greatest_bytes([cell.value[:REGISTERS] for cell in cells if isinstance(cell.value, bytes)])
-    if len(cells) == 1 and (value is None or isinstance(value, bytes)):
+        return greatest_bytes([element.value[:REGISTERS] for element in elements if isinstance(element.value, bytes)])
+    if len(elements) == 1 and (value is None or isinstance(value, bytes)):
         return score_in(value) if kind == SORTED_SET else value
-    assigned = [cell for cell in cells if cell.value is None or isinstance(cell.value, bytes)]
-    sums = amounts_in(cells)
+    assigned = [element for element in elements if element.value is None or isinstance(element.value, bytes)]
+    sums = amounts_in(elements)
     base = max(assigned, key=_time_and_dot).value if assigned else None
     if kind == SORTED_SET:
         return sum(sums, 0.0 if base is None else score_in(base))
@@ -196,57 +197,57 @@ def text_with(base: bytes | None, sums: Sequence[int | float]) -> bytes:
     return text_of(total([number, *sums]))
 
 
-def _time_and_dot(cell: Cell) -> tuple[int, int, int]:
-    return (cell.time, cell.actor, cell.counter)
+def _time_and_dot(element: Element) -> tuple[int, int, int]:
+    return (element.time, element.actor, element.counter)
 
 
-def latest_time(cells: Cells) -> int:
-    """The time of the latest event that has changed cells; 0: there are none."""
+def latest_time(elements: Elements) -> int:
+    """The time of the latest event that has changed elements; 0: there are none."""
     time = 0
-    for cell in cells:
-        if cell.name:
+    for element in elements:
+        if element.name:
             break
-        time = max(time, cell.time)
+        time = max(time, element.time)
     return time
 
 
-def lifetime_cells(cells: Cells) -> Cells:
-    """The cells `LATEST` and `EXPIRY`."""
-    for at in range(len(cells)):
-        if (name := cells[at].name) and name != EXPIRY:
-            return cells[:at] if name > EXPIRY else cells[:at] + cells_of(cells, EXPIRY)
-    return cells
+def lifetime_elements(elements: Elements) -> Elements:
+    """The elements `LATEST` and `EXPIRY`."""
+    for at in range(len(elements)):
+        if (name := elements[at].name) and name != EXPIRY:
+            return elements[:at] if name > EXPIRY else elements[:at] + elements_of(elements, EXPIRY)
+    return elements
 
 
-def value_cells(cells: Cells) -> Cells:
-    """The cells of values, of any type."""
-    return cells[_values_begin(cells) :]
+def value_elements(elements: Elements) -> Elements:
+    """The elements of values, of any type."""
+    return elements[_values_begin(elements) :]
 
 
-def has_names(cells: Cells) -> bool:
+def has_names(elements: Elements) -> bool:
     """Is there a value among them?"""
-    return bool(cells) and cells[-1].name > EXPIRY
+    return bool(elements) and elements[-1].name > EXPIRY
 
 
-def _values_begin(cells: Cells) -> int:
-    """Where the first cell of a value is, if there is one. Usually only a few come before it."""
-    for at in range(min(len(cells), 3)):
-        if cells[at].name > EXPIRY:
+def _values_begin(elements: Elements) -> int:
+    """Where the first element of a value is, if there is one. Usually only a few come before it."""
+    for at in range(min(len(elements), 3)):
+        if elements[at].name > EXPIRY:
             return at
-    return bisect_right(cells, EXPIRY, key=_name)
+    return bisect_right(elements, EXPIRY, key=_name)
 
 
-def shown_type(siblings: Sequence[Sibling], cells: Cells) -> bytes:
+def shown_type(siblings: Sequence[Sibling], elements: Elements) -> bytes:
     """The type that readers see of what lives; empty: there is nothing. A string is a `COUNTER`."""
-    if not siblings and has_names(cells):
-        kind = cells[-1].name[:1]
-        if cells[_values_begin(cells)].name[:1] == kind:
+    if not siblings and has_names(elements):
+        kind = elements[-1].name[:1]
+        if elements[_values_begin(elements)].name[:1] == kind:
             return kind
-    found: dict[bytes, list[Sibling | Cell]] = {}
-    if siblings or cells_of(cells, COUNTER):
-        found[COUNTER] = [*siblings, *cells_of(cells, COUNTER)]
+    found: dict[bytes, list[Sibling | Element]] = {}
+    if siblings or elements_of(elements, COUNTER):
+        found[COUNTER] = [*siblings, *elements_of(elements, COUNTER)]
     for kind in COLLECTIONS:
-        if of_type := cells_of_type(cells, kind):
+        if of_type := elements_of_type(elements, kind):
             found[kind] = [*of_type]
     if len(found) < 2:
         return next(iter(found), b"")
@@ -259,43 +260,43 @@ def wrong_type(held: bytes, wanted: bytes) -> str:
     return f"the key holds {found}, not {_CALLED[wanted]}; use it as {found}, use another key, or delete it first"
 
 
-def with_counter(siblings: list[Sibling], cells: Cells) -> list[Sibling]:
+def with_counter(siblings: list[Sibling], elements: Elements) -> list[Sibling]:
     """The live siblings of a string, with the sums added to the latest, if that is a number. Others that were put with
     the same value are not shown beside it: two resets to 0 are no conflict."""
-    sums = cells_of(cells, COUNTER)
+    sums = elements_of(elements, COUNTER)
     if not sums:
         return siblings
     numbers = amounts_in(sums)
     base = siblings[-1] if siblings else None
     if base is not None and number_of(base.value) is None:
         return siblings
-    latest = max([cell.time for cell in sums] + ([base.time] if base is not None else []))
+    latest = max([element.time for element in sums] + ([base.time] if base is not None else []))
     last = max(sums, key=_time_and_dot)
     value = text_with(None if base is None else base.value, numbers)
     others = [one for one in siblings if base is not None and one.value != base.value]
     return [*others, Sibling(last.actor, last.counter, latest, value, NUMBER_TYPE)]
 
 
-def values(cells: Cells) -> list[tuple[bytes, CellValue]]:
+def values(elements: Elements) -> list[tuple[bytes, ElementValue]]:
     """Each name, without its type, and what it holds, in the order of the names."""
-    found: list[tuple[bytes, CellValue]] = []
-    names = [cell.name for cell in cells]
-    at, count = 0, len(cells)
+    found: list[tuple[bytes, ElementValue]] = []
+    names = [element.name for element in elements]
+    at, count = 0, len(elements)
     while at < count:
-        name, value = names[at], cells[at].value
+        name, value = names[at], elements[at].value
         end = at + 1
         while end < count and names[end] == name:
             end += 1
         if end > at + 1 or not isinstance(value, bytes) or name.startswith(SORTED_SET):
-            found.append((name[1:], value_of(cells[at:end])))
+            found.append((name[1:], value_of(elements[at:end])))
         else:
             found.append((name[1:], value))
         at = end
     return found
 
 
-def assigned_again(cells: Cells) -> Iterator[tuple[bytes, CellValue]]:
-    """Name and value of each cell, as they are assigned to another key: what was added is in the value."""
-    for name, group in groupby(cells, _name):
+def assigned_again(elements: Elements) -> Iterator[tuple[bytes, ElementValue]]:
+    """Name and value of each element, as they are assigned to another key: what was added is in the value."""
+    for name, group in groupby(elements, _name):
         value = value_of(list(group))
         yield name, score_of(value) if isinstance(value, float) else value

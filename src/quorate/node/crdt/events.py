@@ -1,6 +1,7 @@
-"""The record after an event that changes cells: its values, its lifetime, its marks, and what stays of expired values.
+"""The record after an event that changes elements: its values, its lifetime, its marks, and what stays of expired
+values.
 
-`cell_writes` applies the commands. This module reads the record for it, and puts the new one together. It holds all
+`element_writes` applies the commands. This module reads the record for it, and puts the new one together. It holds all
 that differs between always-writable buckets and `conflicts=none` buckets.
 """
 
@@ -28,10 +29,10 @@ from quorate.dynamo.versions.record_types import (
     BLIND,
     TOMBSTONE,
     Actor,
-    Cell,
-    Cells,
     Dot,
-    Lifetime,
+    Element,
+    Elements,
+    Expiry,
     Mark,
     Record,
     Sibling,
@@ -40,28 +41,29 @@ from quorate.dynamo.versions.record_types import (
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS, SUPERSEDED_KEPT_MS, Rules
 from quorate.node.crdt.counter_resets import claimed_since, since_after_drain
-from quorate.node.crdt.elements import EXPIRY, LATEST, cells_of, has_names, lifetime_cells
+from quorate.node.crdt.elements import EXPIRY, LATEST, elements_of, has_names, lifetime_elements
 from quorate.node.crdt.merge import place_of
-from quorate.node.crdt.sums import Run, counting_marks, for_register, is_run, mark_cells, marks_after, marks_for
-from quorate.node.expiry.kept_expiry import KeptLifetime
-from quorate.node.expiry.key_epochs import Generation, boundary_at, claimed, generation_of, has_generations, is_boundary
+from quorate.node.crdt.sums import Run, counting_marks, for_register, is_run, mark_elements, marks_after, marks_for
+from quorate.node.expiry.kept_expiry import KeptExpiry
+from quorate.node.expiry.key_epochs import KeyEpoch, boundary_at, claimed, has_generations, is_boundary, key_epoch_of
 from quorate.node.expiry.late_extensions import (
     BOUNDARIES_MAX,
     first_gap,
-    require_room_for_cells,
+    require_room_for_elements,
     spared_strings,
     thinned,
     with_room,
 )
 
-NOTHING_KEPT: Final = KeptLifetime()
+NOTHING_KEPT: Final = KeptExpiry()
 PILED_UP_MAX: Final = 128
-"""Cells of older generations, above which a generation that only one side of a partition knows is kept only briefly."""
+"""Elements of older generations, above which a generation that only one side of a partition knows is kept only
+briefly."""
 
 _time: Final = attrgetter("time")
 
 
-class CellEvent:
+class ElementEvent:
     """One event on `record`. The writer changes the public attributes, and then calls `result`."""
 
     def __init__(self, record: Record, actor: Actor, time: int, now_ms: int, rules: Rules) -> None:
@@ -74,21 +76,21 @@ class CellEvent:
         self.merges = not rules.linear
         """Does the event leave runs, marks and expired generations for concurrent events?"""
         self.found = found = self._generation()
-        self.marks: dict[Run, Mark] = counting_marks(record.cells, found.since) if found.cells else {}
+        self.marks: dict[Run, Mark] = counting_marks(record.elements, found.since) if found.elements else {}
         if rules.linear and self.marks:  # They are from before the bucket was converted.
-            found.cells, self.marks = for_register(found.cells, self.marks), {}
+            found.elements, self.marks = for_register(found.elements, self.marks), {}
         self.since = found.since
         self.expiry_ms = found.expiry_ms
         self.own = found.own
         self.sets_lifetime = False
         self.drops_lifetime = False
         """The key has the bucket's `ttl` again."""
-        self.kept: KeptLifetime = NOTHING_KEPT
+        self.kept: KeptExpiry = NOTHING_KEPT
         """What the string that the event writes takes over from the value that it replaces."""
         self.restarts_ttl = True
         """False if the event only takes back a write that had to be refused."""
         self.reset_names: set[bytes] = set()
-        """Cells that were assigned or removed."""
+        """Elements that were assigned or removed."""
         self.seen_marks: list[Mark] = []
         """Of sums that were removed up to a point."""
         self.removed_strings: set[Dot] = set()
@@ -106,23 +108,23 @@ class CellEvent:
         self.gap = (0, 0)
         """After `result`: the HLC times between which they have gone nevertheless."""
         if not found.lives:
-            self.begin_generation()
+            self.begin_key_epoch()
 
-    def _generation(self) -> Generation:
+    def _generation(self) -> KeyEpoch:
         record = self._record
-        found = generation_of(record, self.now_ms)
+        found = key_epoch_of(record, self.now_ms)
         if found.since or not found.lives:
             return found
-        # Plain strings, or cells in the old form (`compat.cells`): what lives of them gets one lifetime.
-        if found.cells and has_generations(record.cells):
+        # Plain strings, or elements in the old form (`compat.elements`): what lives of them gets one lifetime.
+        if found.elements and has_generations(record.elements):
             return found
-        heads = lifetime_cells(record.cells) if found.cells else ()
-        found = claimed(found.siblings, heads, found.cells, self.now_ms)
-        if record.cells and self.merges:
+        heads = lifetime_elements(record.elements) if found.elements else ()
+        found = claimed(found.siblings, heads, found.elements, self.now_ms)
+        if record.elements and self.merges:
             found.since = claimed_since(record, found)
         return found
 
-    def begin_generation(self) -> None:
+    def begin_key_epoch(self) -> None:
         """The key holds nothing, so what is written next creates it."""
         self.since, self.expiry_ms, self.own, self.sets_lifetime = self.time, 0, False, False
 
@@ -143,9 +145,10 @@ class CellEvent:
         self.removed_strings.update(dots)
         self.found.siblings = [one for one in self.found.siblings if one.dot not in dots]
 
-    def remove_copies(self, cells: list[Cell]) -> list[tuple[bytes, Actor, int]]:
-        """Remove what the events of these cells have left for them in an expired generation. Returns those places."""
-        places = [(cell.name, cell.actor, cell.counter + 2) for cell in cells]
+    def remove_copies(self, elements: list[Element]) -> list[tuple[bytes, Actor, int]]:
+        """Remove what the events of these elements have left for them in an expired generation. Returns those
+        places."""
+        places = [(element.name, element.actor, element.counter + 2) for element in elements]
         if self.found.expired:
             self._removed_copies.update(places)
         return places
@@ -162,12 +165,12 @@ class CellEvent:
         self.spared = [one for one in with_room(expired, record, new_bytes, now_ms, rules) if one.actor != self.actor]
 
     def require_room(self) -> None:
-        """For new cells. Raises `CallerError` if they would begin a generation beside too many others."""
+        """For new elements. Raises `CallerError` if they would begin a generation beside too many others."""
         if self._rules.apart_since_ms and not self.found.lives and not self.cleared:
-            require_room_for_cells(self._expired(self._keeps_from()))
+            require_room_for_elements(self._expired(self._keeps_from()))
 
-    def cell(self, name: bytes, value: StoredValue) -> Cell:
-        return Cell(name, self.actor, self.counter, self.time, value)
+    def element(self, name: bytes, value: StoredValue) -> Element:
+        return Element(name, self.actor, self.counter, self.time, value)
 
     def horizon(self) -> tuple[int, int]:
         """How late a concurrent reset can arrive, as `node.crdt.sketches.Writer` takes it."""
@@ -179,14 +182,18 @@ class CellEvent:
             return self.expiry_ms
         return self.now_ms + self._rules.ttl_ms if self._rules.ttl_ms else 0
 
-    def result(self, string: Sibling | None, cells: Cells, counter: int) -> Record:
-        """The record in which `cells` live. `string`: one that the event has written. `counter`: its last number."""
+    def result(self, string: Sibling | None, elements: Elements, counter: int) -> Record:
+        """The record in which `elements` live. `string`: one that the event has written. `counter`: its last number."""
         record, found = self._record, self.found
-        lives = string is not None or bool(cells) or (bool(found.siblings) and not self.cleared)
+        lives = string is not None or bool(elements) or (bool(found.siblings) and not self.cleared)
         self.expiry_ms = self.expiry_after_write()
         self.keeps_from = keeps_from = self._keeps_from()
         expired = self._expired(keeps_from)
-        if self.reset_names and self._rules.apart_since_ms and (copies := self._copies_for_replaced(cells, keeps_from)):
+        if (
+            self.reset_names
+            and self._rules.apart_since_ms
+            and (copies := self._copies_for_replaced(elements, keeps_from))
+        ):
             expired, counter = tuple(sorted(expired + copies, key=place_of)), self.counter + 2
         spared = [] if lives or expired else self.expired_strings()
         if string is not None:
@@ -196,32 +203,32 @@ class CellEvent:
         elif not lives and not expired:
             siblings = [self._new_sibling(b"", "", TOMBSTONE, 0)]
         else:
-            siblings = [] if self.cleared else self._siblings(keeps_from if cells or expired else self.time)
-            if self.names_taken() or (cells and self._clears_names()):
+            siblings = [] if self.cleared else self._siblings(keeps_from if elements or expired else self.time)
+            if self.names_taken() or (elements and self._clears_names()):
                 siblings = self._naming_taken(siblings)
-        values = tuple(sorted(cells + expired, key=place_of)) if expired else cells
+        values = tuple(sorted(elements + expired, key=place_of)) if expired else elements
         boundaries = self._boundaries_after(keeps_from) if found.expired else []
-        if any(cell.dot == (self.actor, self.counter + 1) for cell in boundaries):
+        if any(element.dot == (self.actor, self.counter + 1) for element in boundaries):
             counter = max(counter, self.counter + 1)
         clock = {**record.clock, self.actor: counter if values else self.counter}
-        marks = self._marks(cells, values) if self.merges else []
+        marks = self._marks(elements, values) if self.merges else []
         if not values and not spared and (string is not None or not lives):
             return Record(clock, siblings, (*self._claim_of_drain(string), *marks))
         if lives:
-            lifetime = Lifetime(self.since, self.expiry_ms, self.own, bool(expired))
+            lifetime = Expiry(self.since, self.expiry_ms, self.own, bool(expired))
         else:
-            lifetime = Lifetime(self.time, self.now_ms, False, True)
+            lifetime = Expiry(self.time, self.now_ms, False, True)
         own_lifetime = self._own_lifetime(lives, keeps_from) if values else []
-        latest = [self.cell(LATEST, lifetime)]
+        latest = [self.element(LATEST, lifetime)]
         if boundaries and expired:
             latest = sorted(latest + boundaries, key=place_of)
         return Record(clock, siblings, (*latest, *marks, *own_lifetime) + values)  # noqa: RUF005
 
-    def _claim_of_drain(self, string: Sibling | None) -> Cells:
+    def _claim_of_drain(self, string: Sibling | None) -> Elements:
         """It ends with this event: under last-write-wins the string can go, and must take its lifetime along."""
         if string is None or not self.merges or self.since >= self.time:
             return ()
-        return (self.cell(LATEST, Lifetime(self.since, self.time >> LOGICAL_BITS)),)
+        return (self.element(LATEST, Expiry(self.since, self.time >> LOGICAL_BITS)),)
 
     def expired_strings(self) -> list[Sibling]:
         """Those that stay although the event removes all that lives: they may have been prolonged elsewhere."""
@@ -254,7 +261,8 @@ class CellEvent:
         return with_needed_retries(new, self.now_ms, self._rules)
 
     def _naming_taken(self, siblings: list[Sibling]) -> list[Sibling]:
-        """Cells cannot name the puts that were taken. A tombstone beside a value could beat it, so the value does."""
+        """Elements cannot name the puts that were taken. A tombstone beside a value could beat it, so the value
+        does."""
         shown = unbeaten(siblings)
         if all(one.kind == TOMBSTONE for one in shown):
             return [self._new_sibling(b"", "", TOMBSTONE, 0)]
@@ -283,16 +291,20 @@ class CellEvent:
         previous, old_before = self.found.previous, (self.now_ms - SUPERSEDED_KEPT_MS) << LOGICAL_BITS
         if previous < old_before:
             return previous
-        times = [cell.time for cell in self._boundaries(previous)]
+        times = [element.time for element in self._boundaries(previous)]
         return max([0, *times[:-BOUNDARIES_MAX], *[time for time in times if time < old_before]])
 
-    def _boundaries(self, before: int) -> list[Cell]:
+    def _boundaries(self, before: int) -> list[Element]:
         """The record's boundaries before an HLC time, the oldest first."""
-        found: list[Cell] = []
-        cells = [cell for cell in lifetime_cells(self._record.cells) if cell.time < before and is_boundary(cell)]
-        for cell in sorted(cells, key=_time):
-            if not found or self._interval_of(found[-1].time) < self._interval_of(cell.time):
-                found.append(cell)
+        found: list[Element] = []
+        elements = [
+            element
+            for element in lifetime_elements(self._record.elements)
+            if element.time < before and is_boundary(element)
+        ]
+        for element in sorted(elements, key=_time):
+            if not found or self._interval_of(found[-1].time) < self._interval_of(element.time):
+                found.append(element)
         return found
 
     def _interval_of(self, time: int) -> int:
@@ -300,54 +312,58 @@ class CellEvent:
         return (time >> LOGICAL_BITS) * (BOUNDARIES_MAX - 1) // self._rules.under_way_ms
 
     def _has_piled_up(self) -> bool:
-        """Has a generation ended that an unreachable replica cannot know, beside too many older cells?"""
+        """Has a generation ended that an unreachable replica cannot know, beside too many older elements?"""
         found = self.found
         if found.lives or not 0 < self._rules.apart_since_ms <= found.previous >> LOGICAL_BITS:
             return False
-        return len([cell for cell in found.expired if cell.time < found.previous]) > PILED_UP_MAX
+        return len([element for element in found.expired if element.time < found.previous]) > PILED_UP_MAX
 
     def _gap(self) -> tuple[int, int]:
         """Some generations stay for replicas that were cut off, and the latest for the others."""
         if not self._has_piled_up():
             return 0, 0
         end = self._last_old_boundary()
-        return first_gap([*[cell.time for cell in self._boundaries(end)], end], self._rules)
+        return first_gap([*[element.time for element in self._boundaries(end)], end], self._rules)
 
-    def _boundaries_after(self, keeps_from: int) -> list[Cell]:
+    def _boundaries_after(self, keeps_from: int) -> list[Element]:
         """Those that stay, and a new one if the generation that has just ended stays beside older ones."""
         if self.cleared or not self.merges:
             return []
         found, previous, (begin, end) = self.found, self.found.previous, self.gap
         held = self._boundaries(found.since if found.lives else previous)
-        kept = [cell for cell in held if cell.time > keeps_from and not begin < cell.time <= end]
+        kept = [element for element in held if element.time > keeps_from and not begin < element.time <= end]
         if found.lives or keeps_from >= previous or (self._rules.apart_since_ms and not self._has_piled_up()):
             return kept
         is_due = not kept or self._interval_of(kept[-1].time) < self._interval_of(previous)
-        if is_due and any(cell.time < previous for cell in found.expired):
-            # The event's own cell `LATEST` has its first number.
-            kept.append(Cell(LATEST, self.actor, self.counter + 1, previous, boundary_at(previous)))
+        if is_due and any(element.time < previous for element in found.expired):
+            # The event's own element `LATEST` has its first number.
+            kept.append(Element(LATEST, self.actor, self.counter + 1, previous, boundary_at(previous)))
         return thinned(kept)
 
-    def _expired(self, keeps_from: int) -> Cells:
+    def _expired(self, keeps_from: int) -> Elements:
         if not self.found.expired:
             return ()
         begin, end = self.gap = self._gap()
-        kept = [cell for cell in self.found.expired if cell.time >= keeps_from and cell.name not in self.reset_names]
+        kept = [
+            element
+            for element in self.found.expired
+            if element.time >= keeps_from and element.name not in self.reset_names
+        ]
         if self._removed_copies:
-            kept = [cell for cell in kept if place_of(cell) not in self._removed_copies]
-        return tuple([cell for cell in kept if not begin <= cell.time < end] if end else kept)
+            kept = [element for element in kept if place_of(element) not in self._removed_copies]
+        return tuple([element for element in kept if not begin <= element.time < end] if end else kept)
 
-    def _copies_for_replaced(self, cells: Cells, keeps_from: int) -> Cells:
-        """The new values of expired cells that the event has assigned, as old as those were.
+    def _copies_for_replaced(self, elements: Elements, keeps_from: int) -> Elements:
+        """The new values of expired elements that the event has assigned, as old as those were.
 
         Their generation may stay for an unreachable replica while this one goes (`_gap`). It must not lack them then.
         """
         copies = []
         for name in sorted(self.reset_names):
-            times = [cell.time for cell in cells_of(self.found.expired, name) if cell.time >= keeps_from]
-            for new in cells_of(cells, name) if times else ():
+            times = [element.time for element in elements_of(self.found.expired, name) if element.time >= keeps_from]
+            for new in elements_of(elements, name) if times else ():
                 if new.dot == (self.actor, self.counter) and not is_run(new):
-                    copies.append(Cell(name, self.actor, self.counter + 2, min(times), new.value))
+                    copies.append(Element(name, self.actor, self.counter + 2, min(times), new.value))
         return tuple(copies)
 
     def _siblings(self, keeps_from: int) -> list[Sibling]:
@@ -359,7 +375,7 @@ class CellEvent:
         # The other attempts at a write stay too: the second round of one of them may replace the one that is shown.
         operations = [one.operation for one in found.siblings if one.operation]
         # Beside a string that lives, an expired one would share its lifetime, and return.
-        in_generations = not found.lives or has_names(record.cells) and has_generations(record.cells)  # noqa: RUF021
+        in_generations = not found.lives or has_names(record.elements) and has_generations(record.elements)  # noqa: RUF021
         siblings = []
         standing = unbeaten(record.siblings)
         for one in standing:
@@ -382,45 +398,47 @@ class CellEvent:
             return with_bucket_lifetime(string, expiry_ms)  # The bucket's `ttl` is new, or shorter now.
         return string
 
-    def _own_lifetime(self, lives: bool, keeps_from: int) -> list[Cell]:
-        """The cells `EXPIRY`. That of the last expired generation stays for writers that have not heard of it."""
-        kept: list[Cell] = []
-        ended: Cell | None = None
-        if not self.cleared and has_names(self._record.cells):
-            for cell in lifetime_cells(self._record.cells):
-                if cell.name != EXPIRY:
+    def _own_lifetime(self, lives: bool, keeps_from: int) -> list[Element]:
+        """The elements `EXPIRY`. That of the last expired generation stays for writers that have not heard of it."""
+        kept: list[Element] = []
+        ended: Element | None = None
+        if not self.cleared and has_names(self._record.elements):
+            for element in lifetime_elements(self._record.elements):
+                if element.name != EXPIRY:
                     continue
-                if isinstance(cell.value, int) and (cell.value < 0 or self._outlives_old_cells()):
+                if isinstance(element.value, int) and (element.value < 0 or self._outlives_old_elements()):
                     continue
-                if not self.found.lives or cell.time < self.found.since:
-                    if keeps_from <= cell.time < self.since and (ended is None or _expiry_in(ended) < _expiry_in(cell)):
-                        ended = cell if 0 < _expiry_in(cell) <= self.since >> LOGICAL_BITS else ended
+                if not self.found.lives or element.time < self.found.since:
+                    if keeps_from <= element.time < self.since and (
+                        ended is None or _expiry_in(ended) < _expiry_in(element)
+                    ):
+                        ended = element if 0 < _expiry_in(element) <= self.since >> LOGICAL_BITS else ended
                 elif lives and not (self.sets_lifetime or self.drops_lifetime) and self.since == self.found.since:
-                    kept.append(cell)
+                    kept.append(element)
         if ended is not None:
             kept.append(ended)
         if lives and self.sets_lifetime:
-            kept.append(self.cell(EXPIRY, Lifetime(self.since, self.expiry_ms, True)))
+            kept.append(self.element(EXPIRY, Expiry(self.since, self.expiry_ms, True)))
         return sorted(kept, key=place_of) if len(kept) > 1 else kept
 
-    def _outlives_old_cells(self) -> bool:
-        """Does a string live on after its cells in the old form have expired?"""
-        return bool(self.found.siblings) and not self.found.cells and not has_generations(self._record.cells)
+    def _outlives_old_elements(self) -> bool:
+        """Does a string live on after its elements in the old form have expired?"""
+        return bool(self.found.siblings) and not self.found.elements and not has_generations(self._record.elements)
 
-    def _marks(self, live: Cells, values: Cells) -> list[Cell]:
-        cells = self._record.cells
+    def _marks(self, live: Elements, values: Elements) -> list[Element]:
+        elements = self._record.elements
         new = list(self.seen_marks)
         if self.cleared:
-            new += marks_for(cells)
+            new += marks_for(elements)
         elif self.reset_names:
             for name in sorted(self.reset_names):
-                new += marks_for(cells_of(cells, name))
+                new += marks_for(elements_of(elements, name))
         if self.sets_lifetime and self.expiry_ms:
-            new += marks_for([cell for cell in live if cell.actor != self.actor], reset=False)
+            new += marks_for([element for element in live if element.actor != self.actor], reset=False)
         dot, in_touch_ms = (self.actor, self.counter), self._rules.in_touch_ms(self.now_ms)
-        return marks_after(mark_cells(cells), new, values, dot, self.time, self.found.since, in_touch_ms)
+        return marks_after(mark_elements(elements), new, values, dot, self.time, self.found.since, in_touch_ms)
 
 
-def _expiry_in(cell: Cell) -> int:
-    value = cell.value
-    return value.expiry_ms if isinstance(value, Lifetime) else value if isinstance(value, int) else 0
+def _expiry_in(element: Element) -> int:
+    value = element.value
+    return value.expiry_ms if isinstance(value, Expiry) else value if isinstance(value, int) else 0

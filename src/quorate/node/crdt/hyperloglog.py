@@ -1,7 +1,8 @@
 """HyperLogLog: how many different elements were added, within about 0.8%, in 16 KiB. The estimates are those of Redis.
 
 An element's hash chooses one of 16,384 registers, and the register keeps the longest run of zeros at the end of the
-rest of such a hash. Two sketches merge by the greater of each register, which is how a cell of this type merges anyway.
+rest of such a hash. Two sketches merge by the greater of each register, which is how an element of this type merges
+anyway.
 
 The hash is MurmurHash64A (A. Appleby), and the estimator that of O. Ertl, "New cardinality estimation algorithms for
 HyperLogLog sketches" (2017), algorithm 6: it needs no correction for small or large numbers.

@@ -1,4 +1,4 @@
-"""Writes that are done one after the other for each key: of cells, and of registers.
+"""Writes that are done one after the other for each key: of elements, and of registers.
 
 At most one operation of a key is under way here. Requests that come meanwhile wait, and are then done together by the
 next one.
@@ -177,7 +177,7 @@ def _together(waiting: list[WaitingRequest]) -> int:
             count += len(changes)
             if adopts(changes) or is_long(changes) or patches > _PATCHES_MAX or count > CHANGES_WAITING_MAX:
                 return max(1, place)
-            if request.taker is None:
+            if request.origin_node is None:
                 has_others = True
             elif not takes_data(changes) or (has_others and changes[0].action == EXCHANGE):
                 return max(1, place)

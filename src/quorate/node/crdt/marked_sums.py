@@ -10,7 +10,15 @@ from __future__ import annotations
 
 from quorate.base.numbers import amount_of, total
 from quorate.base.ranges import FLOAT_MAX
-from quorate.dynamo.versions.record_types import CHECKPOINTS_MAX, Cell, Cells, Checkpoint, MarkedSum, StoredValue, Sum
+from quorate.dynamo.versions.record_types import (
+    CHECKPOINTS_MAX,
+    Checkpoint,
+    Element,
+    Elements,
+    MarkedSum,
+    StoredValue,
+    Sum,
+)
 
 
 def rest_of(amount: int | float, seen: int | float) -> int | float:
@@ -27,19 +35,19 @@ def as_marked(value: StoredValue) -> MarkedSum | None:
     return MarkedSum(0, value, value) if isinstance(value, (int, float)) else None
 
 
-def with_mark(cell: Cell, earlier: Cell, reset: bool) -> Cell:
-    """`cell` after a reset or a new lifetime that has seen `earlier`. The same object if that is not of its run."""
-    now, then = as_marked(cell.value), as_marked(earlier.value)
-    if now is None or then is None or (cell.actor, now.run) != (earlier.actor, then.run):
-        return cell
-    if not now.reset < earlier.counter < cell.counter:
-        return cell
+def with_mark(element: Element, earlier: Element, reset: bool) -> Element:
+    """`element` after a reset or a new lifetime that has seen `earlier`. The same object if that is not of its run."""
+    now, then = as_marked(element.value), as_marked(earlier.value)
+    if now is None or then is None or (element.actor, now.run) != (earlier.actor, then.run):
+        return element
+    if not now.reset < earlier.counter < element.counter:
+        return element
     seen = (earlier.counter, earlier.time, then.total)
-    return _with_value(cell, _reset_at(now, seen) if reset else _with_checkpoints(now, (seen,)))
+    return _with_value(element, _reset_at(now, seen) if reset else _with_checkpoints(now, (seen,)))
 
 
-def joined_twins(one: Cell, other: Cell) -> Cell | None:
-    """The merge of two cells with the same name and dot. None: they differ in more than their marks."""
+def joined_twins(one: Element, other: Element) -> Element | None:
+    """The merge of two elements with the same name and dot. None: they differ in more than their marks."""
     left, right = as_marked(one.value), as_marked(other.value)
     if left is None or right is None or (one.time, left.run, left.total) != (other.time, right.run, right.total):
         return None
@@ -49,24 +57,28 @@ def joined_twins(one: Cell, other: Cell) -> Cell | None:
     return _with_value(one, _with_checkpoints(later, left.checkpoints + right.checkpoints))
 
 
-def without_expired(cells: Cells, since: int) -> Cells:
-    """The cells from the HLC time `since` on. Checkpoints from before it become resets."""
+def without_expired(elements: Elements, since: int) -> Elements:
+    """The elements from the HLC time `since` on. Checkpoints from before it become resets."""
     return tuple(
-        [_since(cell, since) if type(cell.value) is MarkedSum else cell for cell in cells if cell.time >= since]
+        [
+            _since(element, since) if type(element.value) is MarkedSum else element
+            for element in elements
+            if element.time >= since
+        ]
     )
 
 
-def oldest_time(cell: Cell) -> int:
-    """The HLC time of the first part of `cell` that can expire."""
-    value = cell.value
-    return value.checkpoints[0][1] if type(value) is MarkedSum and value.checkpoints else cell.time
+def oldest_time(element: Element) -> int:
+    """The HLC time of the first part of `element` that can expire."""
+    value = element.value
+    return value.checkpoints[0][1] if type(value) is MarkedSum and value.checkpoints else element.time
 
 
-def _since(cell: Cell, since: int) -> Cell:
-    value = cell.value
+def _since(element: Element, since: int) -> Element:
+    value = element.value
     assert isinstance(value, MarkedSum)
     expired = [one for one in value.checkpoints if one[1] < since]
-    return _with_value(cell, _reset_at(value, expired[-1])) if expired else cell
+    return _with_value(element, _reset_at(value, expired[-1])) if expired else element
 
 
 def _reset_at(value: MarkedSum, seen: Checkpoint) -> MarkedSum:
@@ -79,5 +91,5 @@ def _with_checkpoints(value: MarkedSum, more: tuple[Checkpoint, ...]) -> MarkedS
     return MarkedSum(value.run, value.amount, value.total, value.reset, tuple(later[-CHECKPOINTS_MAX:]))
 
 
-def _with_value(cell: Cell, value: MarkedSum) -> Cell:
-    return Cell(cell.name, cell.actor, cell.counter, cell.time, value)
+def _with_value(element: Element, value: MarkedSum) -> Element:
+    return Element(element.name, element.actor, element.counter, element.time, value)

@@ -1,10 +1,11 @@
-"""Cells in the algebra of records (`dotted_version_vectors`): the same rule, for each cell by itself.
+"""Elements in the algebra of records (`dotted_version_vectors`): the same rule, for each element by itself.
 
-What an event has left in a cell stands if the other side holds it there too, or has never heard of the event. So what
-was removed stays removed without a tombstone, as long as the record lives, and a concurrent write of the cell survives.
+What an event has left in an element stands if the other side holds it there too, or has never heard of the event. So
+what was removed stays removed without a tombstone, as long as the record lives, and a concurrent write of the element
+survives.
 
-One event may stand in many cells, and may be gone from some of them. Siblings keep that their events have actors of
-their own among siblings; cells need no such rule, since no client gets a context for single cells.
+One event may stand in many elements, and may be gone from some of them. Siblings keep that their events have actors of
+their own among siblings; elements need no such rule, since no client gets a context for single elements.
 """
 
 from __future__ import annotations
@@ -13,74 +14,84 @@ from bisect import bisect_left, insort
 from collections.abc import Sequence
 from typing import Final
 
-from quorate.dynamo.versions.record_types import Actor, Cell, Cells, Lifetime, MarkTree, Paged, Record, VersionVector
+from quorate.dynamo.versions.record_types import (
+    Actor,
+    Element,
+    Elements,
+    Expiry,
+    MarkTree,
+    Paged,
+    Record,
+    VersionVector,
+)
 from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
 from quorate.node.crdt.elements import MARK
 from quorate.node.crdt.marked_sums import joined_twins
 
-_BLOCK_CELLS: Final = 256
+_BLOCK_ELEMENTS: Final = 256
 """A power of 4."""
 _FEW: Final = 20
-"""If more than one cell in so many has changed, all are sorted again."""
+"""If more than one element in so many has changed, all are sorted again."""
 _TREES: Final = (Paged, MarkTree)
 
 
-def sync_cells(left: Record, right: Record) -> Cells:
-    """What stands in the cells of either: the very object of `left`, or else of `right`, if it equals that."""
-    mine, theirs = left.cells, right.cells
+def sync_elements(left: Record, right: Record) -> Elements:
+    """What stands in the elements of either: the very object of `left`, or else of `right`, if it equals that."""
+    mine, theirs = left.elements, right.elements
     if mine == theirs:
         return mine
-    assert not any(type(cell.value) in _TREES for cell in mine[-3:] + theirs[-3:]), "see `node.pages.merge`"
+    assert not any(type(element.value) in _TREES for element in mine[-3:] + theirs[-3:]), "see `node.pages.merge`"
     only_mine, others = differences(mine, theirs)
-    only_theirs = {place_of(cell): cell for cell in others}
-    lost: list[Cell] = []
-    gained: list[Cell] = []
-    for cell in only_mine:
-        twin = only_theirs.pop(place_of(cell), None)
+    only_theirs = {place_of(element): element for element in others}
+    lost: list[Element] = []
+    gained: list[Element] = []
+    for element in only_mine:
+        twin = only_theirs.pop(place_of(element), None)
         if twin is not None:
-            both = joined_twins(cell, twin) or _rewritten_claim(cell, twin)
+            both = joined_twins(element, twin) or _rewritten_claim(element, twin)
             if both is None:
                 # Only after a store was brought back from a copy behind our back: both sides must choose alike.
-                both = twin if repr(twin.value) > repr(cell.value) else cell
-            if both != cell:
-                lost.append(cell)
+                both = twin if repr(twin.value) > repr(element.value) else element
+            if both != element:
+                lost.append(element)
                 gained.append(both)
-        elif right.clock.get(cell.actor, 0) >= cell.counter:
-            lost.append(cell)
-    gained += [cell for cell in only_theirs.values() if left.clock.get(cell.actor, 0) < cell.counter]
+        elif right.clock.get(element.actor, 0) >= element.counter:
+            lost.append(element)
+    gained += [element for element in only_theirs.values() if left.clock.get(element.actor, 0) < element.counter]
     if not gained and not lost:
         return mine
     merged = _changed(mine, lost, gained)
     return theirs if merged == theirs else merged
 
 
-def _rewritten_claim(cell: Cell, twin: Cell) -> Cell | None:
-    """Of two forms of one lifetime cell, the one that a conversion has rewritten (`node.buckets.conversion_rules`)."""
-    one, other = cell.value, twin.value
-    if not isinstance(one, Lifetime) or not isinstance(other, Lifetime):
+def _rewritten_claim(element: Element, twin: Element) -> Element | None:
+    """Of two forms of one lifetime element, the one that a conversion has rewritten
+    (`node.buckets.conversion_rules`)."""
+    one, other = element.value, twin.value
+    if not isinstance(one, Expiry) or not isinstance(other, Expiry):
         return None
-    return twin if (twin.time, _extent(other)) > (cell.time, _extent(one)) else cell
+    return twin if (twin.time, _extent(other)) > (element.time, _extent(one)) else element
 
 
-def _extent(claim: Lifetime) -> tuple[bool, int, int, bool, bool]:
+def _extent(claim: Expiry) -> tuple[bool, int, int, bool, bool]:
     return (not claim.expiry_ms, claim.expiry_ms, -claim.since, claim.own, claim.keeps_expired)
 
 
-def differences(mine: Cells, theirs: Cells) -> tuple[list[Cell], list[Cell]]:
-    """The cells that only one of both has, in their order.
+def differences(mine: Elements, theirs: Elements) -> tuple[list[Element], list[Element]]:
+    """The elements that only one of both has, in their order.
 
-    Two versions of a large collection differ in a few cells, so whole blocks are compared first.
+    Two versions of a large collection differ in a few elements, so whole blocks are compared first.
     """
-    only_mine: list[Cell] = []
-    only_theirs: list[Cell] = []
+    only_mine: list[Element] = []
+    only_theirs: list[Element] = []
     at = at_theirs = 0
-    size = _BLOCK_CELLS
+    size = _BLOCK_ELEMENTS
     while at < len(mine) and at_theirs < len(theirs):
         block = mine[at : at + size]
         if block == theirs[at_theirs : at_theirs + size]:
             at += len(block)
             at_theirs += len(block)
-            size = min(4 * size, _BLOCK_CELLS)
+            size = min(4 * size, _BLOCK_ELEMENTS)
         elif size > 1:
             size //= 4
         else:
@@ -94,38 +105,42 @@ def differences(mine: Cells, theirs: Cells) -> tuple[list[Cell], list[Cell]]:
     return only_mine + list(mine[at:]), only_theirs + list(theirs[at_theirs:])
 
 
-def _changed(cells: Cells, lost: list[Cell], gained: list[Cell]) -> Cells:
-    """`cells` without the `lost` ones, and with those `gained`."""
-    if len(lost) + len(gained) > len(cells) // _FEW:
+def _changed(elements: Elements, lost: list[Element], gained: list[Element]) -> Elements:
+    """`elements` without the `lost` ones, and with those `gained`."""
+    if len(lost) + len(gained) > len(elements) // _FEW:
         gone = set(lost)
-        return tuple(sorted([cell for cell in cells if cell not in gone] + gained, key=place_of))
-    changed = list(cells)
-    for cell in lost:
-        del changed[bisect_left(changed, place_of(cell), key=place_of)]
-    for cell in gained:
-        insort(changed, cell, key=place_of)
+        return tuple(sorted([element for element in elements if element not in gone] + gained, key=place_of))
+    changed = list(elements)
+    for element in lost:
+        del changed[bisect_left(changed, place_of(element), key=place_of)]
+    for element in gained:
+        insort(changed, element, key=place_of)
     return tuple(changed)
 
 
-def place_of(cell: Cell) -> tuple[bytes, Actor, int]:
-    """By which cells are ordered; no two of a record have the same."""
-    return (cell.name, cell.actor, cell.counter)
+def place_of(element: Element) -> tuple[bytes, Actor, int]:
+    """By which elements are ordered; no two of a record have the same."""
+    return (element.name, element.actor, element.counter)
 
 
-def unseen_cells(cells: Cells, seen: VersionVector) -> Cells:
-    """The cells that a writer who has seen `seen` does not know, and so does not replace. Without marks."""
-    if not cells:
-        return cells
+def unseen_elements(elements: Elements, seen: VersionVector) -> Elements:
+    """The elements that a writer who has seen `seen` does not know, and so does not replace. Without marks."""
+    if not elements:
+        return elements
     return tuple(
-        [cell for cell in cells if end_of_block(seen.get(cell.actor, 0)) < cell.counter and cell.name[:1] != MARK]
+        [
+            element
+            for element in elements
+            if end_of_block(seen.get(element.actor, 0)) < element.counter and element.name[:1] != MARK
+        ]
     )
 
 
-def before_each(cells: Sequence[Cell], clock: VersionVector) -> VersionVector:
-    """`clock` without the events of `cells`, and all later ones of their actors."""
+def before_each(elements: Sequence[Element], clock: VersionVector) -> VersionVector:
+    """`clock` without the events of `elements`, and all later ones of their actors."""
     lowered = dict(clock)
-    for cell in cells:
-        before = end_of_block(cell.counter) - BLOCK
-        if before < lowered.get(cell.actor, 0):
-            lowered[cell.actor] = before
+    for element in elements:
+        before = end_of_block(element.counter) - BLOCK
+        if before < lowered.get(element.actor, 0):
+            lowered[element.actor] = before
     return {actor: counter for actor, counter in lowered.items() if counter}

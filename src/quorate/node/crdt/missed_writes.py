@@ -1,4 +1,4 @@
-"""Writes of cells that need no read before them, and what becomes of one whose coordinator had missed something.
+"""Writes of elements that need no read before them, and what becomes of one whose coordinator had missed something.
 
 Increments, assignments and DEL do the same whatever the key holds, so they are sent at once. A replica that knew more
 returns the record that it held. The first event then stays as it is. The replies are computed again, and a second event
@@ -17,7 +17,7 @@ A put may also miss an event that has followed a read. That event comes after th
 A request that should have been refused, such as an increment of text, is stored by then, and a read may have seen it.
 So its outcome is unknown, and it loses to the write that it missed. A coordinator that may be stale reads first, so
 this takes a write that was missed without any sign of a failure. If a put with a context only hides the request's
-type, the request stands, and its reply comes from the hidden cells.
+type, the request stands, and its reply comes from the hidden elements.
 
 The outcome is also unknown if the first event has expired before the second, with a lifetime that a missed write had
 removed. To apply the requests again could count them twice.
@@ -31,23 +31,23 @@ from typing import Final
 from quorate.base.errors import CallerError, WrongType
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
-from quorate.dynamo.versions.record_types import BLIND, TOMBSTONE, Actor, Cells, Dot, Record, VersionVector
+from quorate.dynamo.versions.record_types import BLIND, TOMBSTONE, Actor, Dot, Elements, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, writes_after
 from quorate.dynamo.versions.write_rules import Rules
 from quorate.node.crdt.changes import ADD, ADDED, ASSIGN, CLEAR, DELETE, RAISE, Change, Outcome, is_long
 from quorate.node.crdt.elements import (
     EXPIRY,
-    cells_of,
-    cells_of_type,
+    elements_of,
+    elements_of_type,
     greatest_bytes,
     has_names,
-    lifetime_cells,
-    value_cells,
+    lifetime_elements,
+    value_elements,
 )
 from quorate.node.crdt.merge import differences, place_of
 from quorate.node.crdt.sketches import has_log
-from quorate.node.crdt.writes import CellWrite
-from quorate.node.expiry.key_epochs import generation_of
+from quorate.node.crdt.writes import ElementWrite
+from quorate.node.expiry.key_epochs import key_epoch_of
 
 Reply = tuple[Outcome, ...] | CallerError | None
 """Of one request. None: its outcome is unknown."""
@@ -71,31 +71,31 @@ def need_no_read(requests: Sequence[tuple[Change, ...]], at_first_replica: bool)
 
 
 def last_writer(record: Record | None, since: int) -> int:
-    """The member that last changed the cells of `record`. 0: it holds none, or none after the HLC time `since`."""
+    """The member that last changed the elements of `record`. 0: it holds none, or none after the HLC time `since`."""
     member = 0
-    if record is not None and has_names(record.cells):
-        for cell in record.cells:
-            if cell.name:
+    if record is not None and has_names(record.elements):
+        for element in record.elements:
+            if element.name:
                 break
-            if cell.time > since:
-                member, since = member_of(cell.actor), cell.time
+            if element.time > since:
+                member, since = member_of(element.actor), element.time
     return member
 
 
 def put_writers(record: Record, known: VersionVector) -> list[int]:
     """The members that may have coordinated a put that `record` covers and `known` does not.
 
-    A put that has lost by its time shows only in the clock. So each new event counts, unless it has changed cells.
+    A put that has lost by its time shows only in the clock. So each new event counts, unless it has changed elements.
     """
     actors = [one.actor for one in record.siblings if not covers(known, one.actor, one.counter)]
-    of_cells = [cell.actor for cell in lifetime_cells(record.cells)]
+    of_elements = [element.actor for element in lifetime_elements(record.elements)]
     for actor, counter in record.clock.items():
-        if counter > known.get(actor, 0) and actor not in of_cells and actor not in actors:
+        if counter > known.get(actor, 0) and actor not in of_elements and actor not in actors:
             actors.append(actor)
     return [member_of(actor) for actor in actors]
 
 
-def replies_of(write: CellWrite, requests: Sequence[tuple[Change, ...]]) -> list[Reply]:
+def replies_of(write: ElementWrite, requests: Sequence[tuple[Change, ...]]) -> list[Reply]:
     """Apply the requests, one after the other."""
     replies: list[Reply] = []
     for changes in requests:
@@ -106,10 +106,11 @@ def replies_of(write: CellWrite, requests: Sequence[tuple[Change, ...]]) -> list
     return replies
 
 
-def _reveal(kind: bytes, informed: CellWrite, second: CellWrite) -> None:
-    """A missed put with a context that hides a type may also have removed some of its cells, which changes the replies.
+def _reveal(kind: bytes, informed: ElementWrite, second: ElementWrite) -> None:
+    """A missed put with a context that hides a type may also have removed some of its elements, which changes the
+    replies.
 
-    A put without one leaves only cells that it has raced with. Those writes come before it, and keep their replies.
+    A put without one leaves only elements that it has raced with. Those writes come before it, and keep their replies.
     """
     has_context = not any(one.kind & BLIND for one in informed.event.found.siblings[-1:])
     if has_context and informed.reveal(kind):
@@ -119,7 +120,7 @@ def _reveal(kind: bytes, informed: CellWrite, second: CellWrite) -> None:
 class FirstEvent:
     """The event of `write`, which has made `sent` of `built_on`."""
 
-    def __init__(self, write: CellWrite, built_on: Record, sent: Record, replies: list[Reply]) -> None:
+    def __init__(self, write: ElementWrite, built_on: Record, sent: Record, replies: list[Reply]) -> None:
         self.dot = write.dot
         self.time = write.event.time
         self.now_ms = write.event.now_ms
@@ -132,7 +133,7 @@ class FirstEvent:
         """Members whose writes may also skip the read, and need not be seen here: those of other regions."""
 
     def complete(
-        self, second: CellWrite, requests: Sequence[tuple[Change, ...]], held: Sequence[Record], rules: Rules
+        self, second: ElementWrite, requests: Sequence[tuple[Change, ...]], held: Sequence[Record], rules: Rules
     ) -> list[Reply]:
         """Make `second`, an event on all that is known by now, and return the replies.
 
@@ -144,7 +145,7 @@ class FirstEvent:
             before = sync(before, self._without_event(record))
         if rules.last_write_wins:
             before = resolve_last_write_wins(before)
-        informed = CellWrite(before, self.dot[0], self.time, self.now_ms, rules)
+        informed = ElementWrite(before, self.dot[0], self.time, self.now_ms, rules)
         _reveal(requests[0][0].name[:1], informed, second)
         replies = replies_of(informed, requests)
         replaces = self._misses_values(before, requests)
@@ -166,14 +167,14 @@ class FirstEvent:
                 replies[place] = first
             else:
                 replies[place] = None
-                if isinstance(reply, WrongType):  # Its cells would hide the acknowledged value.
+                if isinstance(reply, WrongType):  # Its elements would hide the acknowledged value.
                     withdrawn += 1
                     for change in changes:
                         second.take_back(change.name, self.dot)
         if requests[0] == DELETE:
             return replies
         if requests[0][0].action == RAISE and not withdrawn:
-            self._correct_sketch(second, requests, informed.event.found.cells)
+            self._correct_sketch(second, requests, informed.event.found.elements)
             # Elements that raised nothing in the first event are not in its sketch, and the key may have lost them.
             replies_of(second, [one for at, one in enumerate(requests) if self.replies[at] == (0,) != replies[at]])
         second.event.expiry_ms, second.event.own = informed.event.expiry_ms, informed.event.own
@@ -182,39 +183,50 @@ class FirstEvent:
         return [None for _ in replies] if self._expired_wrongly(second, informed) else replies
 
     def _is_replaced_in(self, record: Record, changes: tuple[Change, ...]) -> bool:
-        """True if a later write in `record` has removed all cells that the event wrote for `changes`."""
+        """True if a later write in `record` has removed all elements that the event wrote for `changes`."""
         if not covers(record.clock, *self.dot):
             return False
         return all(
-            self._has_cell(self.sent, change.name) and not self._has_cell(record, change.name) for change in changes
+            self._has_element(self.sent, change.name) and not self._has_element(record, change.name)
+            for change in changes
         )
 
-    def _has_cell(self, record: Record, name: bytes) -> bool:
-        return any(cell.dot == self.dot for cell in cells_of(record.cells, name))
+    def _has_element(self, record: Record, name: bytes) -> bool:
+        return any(element.dot == self.dot for element in elements_of(record.elements, name))
 
-    def _overtaken(self, second: CellWrite, requests: Sequence[tuple[Change, ...]]) -> set[bytes]:
-        """The names whose new cells a later write has replaced or removed. They must not be assigned again."""
+    def _overtaken(self, second: ElementWrite, requests: Sequence[tuple[Change, ...]]) -> set[bytes]:
+        """The names whose new elements a later write has replaced or removed. They must not be assigned again."""
         found, names = second.event.found, {one.name for changes in requests for one in changes if one.action == ASSIGN}
-        standing = [cell for name in names for cells in (found.cells, found.expired) for cell in cells_of(cells, name)]
-        return names - {cell.name for cell in standing if cell.dot == self.dot}
+        standing = [
+            element
+            for name in names
+            for elements in (found.elements, found.expired)
+            for element in elements_of(elements, name)
+        ]
+        return names - {element.name for element in standing if element.dot == self.dot}
 
-    def _expired_wrongly(self, second: CellWrite, informed: CellWrite) -> bool:
-        """Have the event's cells expired, although the lifetime that they should have got has not ended?"""
-        if not any(cell.actor == self.dot[0] and cell.time == self.time for cell in second.event.found.expired):
+    def _expired_wrongly(self, second: ElementWrite, informed: ElementWrite) -> bool:
+        """Have the event's elements expired, although the lifetime that they should have got has not ended?"""
+        if not any(
+            element.actor == self.dot[0] and element.time == self.time for element in second.event.found.expired
+        ):
             return False
         expiry_ms = informed.event.expiry_after_write()
-        return not 0 < expiry_ms <= second.event.now_ms and expiry_ms != generation_of(self.sent, self.now_ms).expiry_ms
+        return not 0 < expiry_ms <= second.event.now_ms and expiry_ms != key_epoch_of(self.sent, self.now_ms).expiry_ms
 
-    def _correct_sketch(self, second: CellWrite, requests: Sequence[tuple[Change, ...]], before: Cells) -> None:
+    def _correct_sketch(self, second: ElementWrite, requests: Sequence[tuple[Change, ...]], before: Elements) -> None:
         """The event has continued its actor's sketch. If a missed write had ended that, only the new elements stay.
 
         A sketch with a log needs no correction, because that write has left a mark.
         """
         name = requests[0][0].name
-        if any(cell.time == self.time and has_log(cell) for cell in cells_of(self.sent.cells, name)):
+        if any(element.time == self.time and has_log(element) for element in elements_of(self.sent.elements, name)):
             return
-        standing = [cell.dot for cell in cells_of(before, name)]
-        if any(cell.actor == self.dot[0] and cell.dot not in standing for cell in cells_of(self.built_on.cells, name)):
+        standing = [element.dot for element in elements_of(before, name)]
+        if any(
+            element.actor == self.dot[0] and element.dot not in standing
+            for element in elements_of(self.built_on.elements, name)
+        ):
             added = [change.value for changes in requests for change in changes if isinstance(change.value, bytes)]
             second.correct(name, self.dot, greatest_bytes(added))
 
@@ -222,30 +234,30 @@ class FirstEvent:
         """What a node would hold if others had not told it of the event already. It is only read, never stored."""
         if not covers(record.clock, *self.dot):
             return record
-        replaced, written = differences(self.built_on.cells, self.sent.cells)
-        places = {place_of(cell) for cell in written}  # A sum that has got a mark is on both sides.
-        replaced = [cell for cell in replaced if place_of(cell) not in places]
-        cells = sorted([cell for cell in record.cells if cell.dot != self.dot] + replaced, key=place_of)
+        replaced, written = differences(self.built_on.elements, self.sent.elements)
+        places = {place_of(element) for element in written}  # A sum that has got a mark is on both sides.
+        replaced = [element for element in replaced if place_of(element) not in places]
+        elements = sorted([element for element in record.elements if element.dot != self.dot] + replaced, key=place_of)
         siblings = [one for one in record.siblings if one.dot != self.dot]
         siblings += [one for one in self.built_on.siblings if one.dot not in [kept.dot for kept in self.sent.siblings]]
-        return Record(record.clock, sorted(siblings, key=lambda one: one.dot), tuple(cells))
+        return Record(record.clock, sorted(siblings, key=lambda one: one.dot), tuple(elements))
 
     def _misses_values(self, before: Record, requests: Sequence[tuple[Change, ...]]) -> bool:
         """Is there anything that the event should have replaced, and did not know?"""
         action, known = requests[0][0].action, self.built_on.clock
         if action == CLEAR:
             dots = [one.dot for one in before.siblings if one.kind != TOMBSTONE]
-            dots += [cell.dot for cell in lifetime_cells(before.cells) + value_cells(before.cells)]
+            dots += [element.dot for element in lifetime_elements(before.elements) + value_elements(before.elements)]
             return any(not covers(known, *dot) for dot in dots)
         if action != ASSIGN:
             return False
         names = [change.name for changes in requests for change in changes]
-        return any(not covers(known, *cell.dot) for name in names for cell in cells_of(before.cells, name))
+        return any(not covers(known, *element.dot) for name in names for element in elements_of(before.elements, name))
 
-    def _was_wrong(self, change: Change, error: CallerError | None, informed: CellWrite) -> bool:
+    def _was_wrong(self, change: Change, error: CallerError | None, informed: ElementWrite) -> bool:
         """Did the request have to be refused? Not if its own type is only hidden by a concurrent one, or for size."""
         if isinstance(error, WrongType):
-            return not cells_of_type(informed.event.found.cells, change.name[:1])
+            return not elements_of_type(informed.event.found.elements, change.name[:1])
         return change.action == ADD
 
     def _followers(self, change: Change, held: Sequence[Record]) -> list[Dot]:
@@ -254,15 +266,17 @@ class FirstEvent:
         for record in held:
             if not covers(record.clock, *self.dot):
                 continue
-            if change.action == ASSIGN and any(cell.dot == self.dot for cell in cells_of(record.cells, change.name)):
-                continue  # A later assignment would have replaced this cell.
+            if change.action == ASSIGN and any(
+                element.dot == self.dot for element in elements_of(record.elements, change.name)
+            ):
+                continue  # A later assignment would have replaced this element.
             dots += [dot for dot, time in self._events(change, record) if time > self.time]
         return dots
 
     def _events(self, change: Change, record: Record) -> list[tuple[Dot, int]]:
         """The dots and times of the missed events in `record` that affect the reply to `change`."""
-        cells = record.cells if change.action == CLEAR else cells_of(record.cells, change.name)
-        events = [(cell.dot, cell.time) for cell in cells]
+        elements = record.elements if change.action == CLEAR else elements_of(record.elements, change.name)
+        events = [(element.dot, element.time) for element in elements]
         if change.action == CLEAR:
             events += [(one.dot, one.time) for one in record.siblings]
         return [(dot, time) for dot, time in events if dot != self.dot and not covers(self.built_on.clock, *dot)]

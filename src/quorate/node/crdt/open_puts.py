@@ -1,9 +1,9 @@
-"""Lets a write of cells wait for the puts that it races with.
+"""Lets a write of elements wait for the puts that it races with.
 
-A put is *open* until its coordinator has replied. Its second round may reset cells (`dynamo.quorum.second_round`), and
-no record shows whether it will. A reply that is computed from an open put and the cells beside it may therefore fit no
-order of the commands. So the coordinator of the cells reads the key from the put's coordinator, which answers when its
-puts of the key have ended. Puts never wait for this read, so there is no deadlock.
+A put is *open* until its coordinator has replied. Its second round may reset elements (`dynamo.quorum.second_round`),
+and no record shows whether it will. A reply that is computed from an open put and the elements beside it may therefore
+fit no order of the commands. So the coordinator of the elements reads the key from the put's coordinator, which answers
+when its puts of the key have ended. Puts never wait for this read, so there is no deadlock.
 
 If that node is unreachable or slow, the write counts the put as ended. It usually is, and buckets must stay writable.
 
@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 from quorate.base.keyspace import split_storage_key
 from quorate.base.steps import Wait
 from quorate.dynamo.gossip.gather import Answers, ask
-from quorate.dynamo.quorum.messages import FLAG_CHANGES_CELLS, FLAG_REPLACES_ALL, Read, ReadReply
+from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS, FLAG_REPLACES_ALL, Read, ReadReply
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.net.dispatch import Handler
 from quorate.net.messages import Status
@@ -65,7 +65,7 @@ def _in_first_round(coordinator: Coordinator, key: bytes) -> list[PutOperation |
             put = one.requests[number - one.id - 1]
             if put.key == key and isinstance(put, BatchedPut):
                 puts.append(put)
-    return [put for put in puts if put.flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_CELLS)]  # A DEL changes cells.
+    return [put for put in puts if put.flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS)]  # A DEL changes elements.
 
 
 def _after_own_puts(coordinator: Coordinator, key: bytes, limit_ms: int, then: Callable[[None], None]) -> None:
@@ -93,7 +93,7 @@ def on_read(coordinator: Coordinator, read: Handler, member: int, message: ReadA
     """`read`: the replica's handler of `Read`."""
 
     def answer(_: None) -> None:
-        if split_storage_key(message.key)[0] in coordinator.filling.held_back:
+        if split_storage_key(message.key)[0] in coordinator.bootstrap.held_back:
             coordinator.peers.send(member, ReadReply(message.id, Status.NOT_READY))
         else:
             read(member, Read(message.id, message.remaining_ms, message.ring_version, message.key, True), age_ms)
@@ -107,7 +107,7 @@ async def records_after(coordinator: Coordinator, key: bytes, writers: list[int]
     limit_ms = max(1, min(int(coordinator.ports.options.retry_ms), left_ms // _TIME_SHARE))
     if peers.own_number in writers:
         await Wait[None](partial(_after_own_puts, coordinator, key, limit_ms))
-    asked = [one for one in view.placement_of(key).homes if one in writers and one != peers.own_number]
+    asked = [one for one in view.placement_of(key).write_replicas if one in writers and one != peers.own_number]
     version = view.version
 
     def question(number: int) -> ReadAfterPuts:

@@ -1,4 +1,4 @@
-"""Writes of cells (hashes, sets, counters) at their coordinator.
+"""Writes of elements (hashes, sets, counters) at their coordinator.
 
 At most one write of a key is under way here. Requests that arrive meanwhile wait, and then become one event: a busy
 counter costs one record for many commands.
@@ -28,7 +28,7 @@ from quorate.base.keyspace import key_hash, split_storage_key
 from quorate.base.limits import OPEN_PUT_WAITS_MAX
 from quorate.base.steps import run
 from quorate.dynamo.quorum.get_operation import GetOperation
-from quorate.dynamo.quorum.messages import FLAG_CHANGES_CELLS, Contested
+from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS, Conflict
 from quorate.dynamo.quorum.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.requests import GetResult, PutResult
@@ -42,7 +42,7 @@ from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.write_rules import Rules
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.buckets.live_buckets import RETIRED
-from quorate.node.crdt.changes import ADD, ASSIGN, DELETE, EXCHANGE, RAISE, Change, is_long, keeps_lifetime
+from quorate.node.crdt.changes import ADD, ASSIGN, DELETE, EXCHANGE, RAISE, Change, is_long, keeps_expiry
 from quorate.node.crdt.conditional_writes import is_conditional
 from quorate.node.crdt.early_results import Forwarder
 from quorate.node.crdt.edits import edits_between
@@ -65,11 +65,11 @@ from quorate.node.leases.lease_rules import (
 from quorate.node.leases.lease_table import WRITE, is_of_move, takes_turn
 from quorate.node.leases.leases import Turn, are_majorities, no_majority_to_take
 from quorate.node.leases.taken_spans import shows_increments
-from quorate.node.pages.incremental_write import Rehearsal
+from quorate.node.pages.incremental_write import IncrementalWrite
 from quorate.node.pages.layout import is_paged
 from quorate.node.pages.long_writes import adapts
 from quorate.node.pages.messages import PagesPush
-from quorate.node.pages.partial_records import Excerpt, RecordWrite
+from quorate.node.pages.partial_records import PartialRecord, RecordWrite
 from quorate.node.pages.replica.incremental_writes import REHEARSALS_MAX, rehearse, select
 from quorate.node.pages.selections import LongSelection
 from quorate.node.store import written_context
@@ -87,8 +87,8 @@ _RING_CHANGED: Final = "the ring changed while the key was being read, and no ti
 _STORED: Final = "the write is stored, and could not be compared with what other replicas hold"
 
 
-class CellOperation:
-    """One write of a key's cells, for one request or several."""
+class ElementOperation:
+    """One write of a key's elements, for one request or several."""
 
     __slots__ = (
         "_changes",
@@ -167,7 +167,7 @@ class CellOperation:
         if bucket.serialised:  # Since a moment ago.
             self._fail(Failure("unavailable", WITHOUT_CONFLICTS))
             return
-        if coordinator.view.has_bucket_generations and coordinator.live_buckets.ends(key, self._requests):
+        if coordinator.view.has_bucket_epochs and coordinator.live_buckets.ends(key, self._requests):
             self._fail(Failure("unavailable", RETIRED))
             return
         placement = bucket.placements[partition]
@@ -182,10 +182,10 @@ class CellOperation:
         coordinator, key = self._coordinator, self._key
         has_read = self._settled or self._read_failure is not None
         is_first = placement.replicas[0] == coordinator.ports.number
-        self._usual_coordinator = 0 if is_first else coordinator.cell_coordinator(placement)
+        self._usual_coordinator = 0 if is_first else coordinator.element_coordinator(placement)
         # After a failed read, the second round is the only way to learn what was missed.
         completes = need_no_read(self._changes, is_first or has_read)
-        if not has_read and (not completes or coordinator.filling.may_lack_writes(key)):
+        if not has_read and (not completes or coordinator.bootstrap.may_lack_writes(key)):
             self._read(bucket, placement)
             return
         rules = rules_of(coordinator, bucket, placement)
@@ -366,7 +366,7 @@ class CellOperation:
         self._rehearsals += 1
         now_ms = coordinator.ports.clock.wall_ms()
         event = (actor, new_versions.time_of_event(record, now_ms, self._early_time()), now_ms)
-        rehearsal = Rehearsal(record, self._changes[0], event, False)
+        rehearsal = IncrementalWrite(record, self._changes[0], event, False)
         rehearsal.minted = 0 if actor == marker else actor
         rehearse(coordinator, pages, rehearsal, rules, self._requests[0], self._on_prepared)
         return True
@@ -432,7 +432,7 @@ class CellOperation:
         coordinator.storage.records.decoded.remember(key, body, record)
         if placement.coordinates:
             coordinator.storage.records.note_endings(key, record)
-        home = 0 if placement.coordinates else plan.homes_without_fallback.pop(0)
+        home = 0 if placement.coordinates else plan.replicas_without_fallback.pop(0)
         needed = self._majority(placement)
         operation = PutOperation(
             coordinator,
@@ -450,7 +450,7 @@ class CellOperation:
             home or coordinator.ports.number,
         )
         operation.edits, operation.push = () if is_paged(record) else self._edits(replaced, body), self._push
-        operation.cell_coordinator = self._usual_coordinator
+        operation.element_coordinator = self._usual_coordinator
         self._ask_for_missed_writes(operation)
         if not (strict or self._held):
             for one in self._requests:
@@ -463,20 +463,20 @@ class CellOperation:
         coordinator.store_and_send(operation, home, marker, replaced)
 
     def _ask_for_missed_writes(self, operation: PutOperation) -> None:
-        """After a read, only puts matter: one that ends without finding the new cells comes before them."""
+        """After a read, only puts matter: one that ends without finding the new elements comes before them."""
         if not self._settled:
-            operation.uncertain_copies = int(self._coordinator.filling.may_lack_writes(self._key))
+            operation.uncertain_copies = int(self._coordinator.bootstrap.may_lack_writes(self._key))
         elif self._first is not None and not self._held and self._may_follow_puts():
             self._first.has_read, operation.is_raced = True, self._is_raced
         else:
             return
-        operation.flags |= FLAG_CHANGES_CELLS
+        operation.flags |= FLAG_CHANGES_ELEMENTS
         operation.on_contested = self._on_contested
 
     def _may_follow_puts(self) -> bool:
         return self._handover is None and self._changes[0][0].action in (ADD, ASSIGN)
 
-    def _is_raced(self, message: Contested) -> bool:
+    def _is_raced(self, message: Conflict) -> bool:
         """Raises `PeerError`."""
         return bool(self._missed_put_writers(record_of_peer(message.held)))
 
@@ -525,7 +525,7 @@ class CellOperation:
         storage = self._coordinator.storage
         stored = None if found[2] == NO_PREVIOUS else storage.records.read(self._key)
         whole, marker = self._begin_write(found, rules, -1 if stored is None else len(stored[2]))
-        write = whole.cells
+        write = whole.elements
         if self._handover is not None:
             self._handover.begin(write, found[0], self._pages.rehearsal, self._requests)
         has_increments = self._turn is not None and shows_increments(write.event)
@@ -550,8 +550,8 @@ class CellOperation:
     def _needs_read(self, record: Record | None) -> bool:
         """True if changes that could skip the read must not, because the key may hold another type than `record`.
 
-        In a healthy cluster, a write that replaces cells reaches their coordinator before it is acknowledged. That does
-        not hold for a key without cells, or after a failure.
+        In a healthy cluster, a write that replaces elements reaches their coordinator before it is acknowledged. That
+        does not hold for a key without elements, or after a failure.
         """
         coordinator, peers = self._coordinator, self._coordinator.peers
         if record is not None and len(record.siblings) > 1 and coordinator.late_attempts.must_ask(self._key, record):
@@ -568,7 +568,7 @@ class CellOperation:
     def _begin_write(self, found: Previous, rules: Rules, size_bytes: int = -1) -> tuple[RecordWrite, int]:
         coordinator = self._coordinator
         paging = (self._pages, coordinator.ports.options.page_fanout)
-        return coordinator.storage.new_versions.change_cells(
+        return coordinator.storage.new_versions.change_elements(
             found, self._changes, rules, paging, size_bytes, self._early_time()
         )
 
@@ -589,15 +589,17 @@ class CellOperation:
         shown = records
         if any(map(is_paged, records)):
             changes = [change for changes in self._changes for change in changes]
-            excerpt = Excerpt(self._pages, records, changes, ACTOR_MAX, self._coordinator.ports.clock.wall_ms(), rules)
+            excerpt = PartialRecord(
+                self._pages, records, changes, ACTOR_MAX, self._coordinator.ports.clock.wall_ms(), rules
+            )
             shown = excerpt.records
         write, marker = self._begin_write((shown[0], known[1], known[2]), rules)
         first.built_on, first.sent = shown[1], shown[2]
-        self._note(first.complete(write.cells, self._changes, shown[3:], rules))
+        self._note(first.complete(write.elements, self._changes, shown[3:], rules))
         first.built_on, first.sent = records[1], records[2]  # This may run again, after a long selection.
-        if not write.cells.changed:  # The replies rest on what the others held, so W nodes must hold that too.
+        if not write.elements.changed:  # The replies rest on what the others held, so W nodes must hold that too.
             return known[0], known[1]
-        record = write.result() if excerpt is None else excerpt.whole(write.cells, shown[0])
+        record = write.result() if excerpt is None else excerpt.whole(write.elements, shown[0])
         return self._with_stored_pages(record), marker
 
     def _note(self, replies: list[Reply]) -> bool:
@@ -632,7 +634,7 @@ class CellOperation:
         else:
             self._answer(result)
 
-    def _on_contested(self, contested: list[Contested]) -> None:
+    def _on_contested(self, contested: list[Conflict]) -> None:
         """W nodes hold it, and some of them knew more than this node did."""
         self._coordinator.ports.count("cell_writes_in_two_rounds")
         try:
@@ -668,7 +670,7 @@ class CellOperation:
             # The bucket stays writable. If a node that stores the write knows more, the reply says so.
             self._read_failure = result
             # A stale value or lifetime would hide the right one.
-            if not self._go_on_without([one for one in self._requests if keeps_lifetime(one.request.changes)], result):
+            if not self._go_on_without([one for one in self._requests if keeps_expiry(one.request.changes)], result):
                 return
             if not self._go_on_without_majority():
                 return

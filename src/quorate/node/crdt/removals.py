@@ -28,7 +28,7 @@ from quorate.node.crdt.changes import (
     REMOVE_SEEN,
     WITHDRAW,
     Change,
-    keeps_lifetime,
+    keeps_expiry,
 )
 from quorate.node.crdt.elements import EXPIRY
 
@@ -71,13 +71,14 @@ def _expires(request: PutRequest) -> bool:
     if not changes:
         return request.ttl_ms > 0 or request.expiry_ms > 0
     action = changes[1 if len(changes) > 1 and changes[0] == ONLY_IF_ABSENT else 0].action
-    return action in (CLEAR, EXCHANGE) and (keeps_lifetime(changes) or any(map(_sets_expiry, changes)))
+    return action in (CLEAR, EXCHANGE) and (keeps_expiry(changes) or any(map(_sets_expiry, changes)))
 
 
 def needs_replica(
-    request: PutRequest, last_write_wins: bool, members: Collection[int], keepers: Collection[int]
+    request: PutRequest, last_write_wins: bool, members: Collection[int], all_replicas: Collection[int]
 ) -> bool:
-    """True if `request` could leave an older value in view unless replicas see it. `keepers`: those of all regions."""
+    """True if `request` could leave an older value in view unless replicas see it. `all_replicas`: those of all
+    regions."""
     if not is_removal(request) and (last_write_wins or not _expires(request)):
         return False
     if request.changes or request.context is None:
@@ -86,4 +87,4 @@ def needs_replica(
     if not clock:
         return last_write_wins  # Otherwise the empty context asks to replace nothing.
     # A context that only fallbacks have written does not cover the value that their write was meant to replace.
-    return all(member_of(actor) in members and member_of(actor) not in keepers for actor in clock)
+    return all(member_of(actor) in members and member_of(actor) not in all_replicas for actor in clock)

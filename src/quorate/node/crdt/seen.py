@@ -8,7 +8,7 @@ import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.dynamo.versions.dotted_version_vectors import latest_of, name_of_put, without_unread_strings
-from quorate.dynamo.versions.record_types import Actor, Cell, Context, Sibling
+from quorate.dynamo.versions.record_types import Actor, Context, Element, Sibling
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.crdt.sums import marks_for
@@ -26,14 +26,16 @@ def of_string(context: Context, siblings: Iterable[Sibling]) -> bytes:
     )
 
 
-def of_cells(cells: Iterable[Cell]) -> bytes:
-    """`cells`: those of one name, as readers get them. Their sums lack what had been reset before."""
-    cells = list(cells)
+def of_elements(elements: Iterable[Element]) -> bytes:
+    """`elements`: those of one name, as readers get them. Their sums lack what had been reset before."""
+    elements = list(elements)
     clock: dict[Actor, int] = {}
-    for cell in cells:
-        clock[cell.actor] = max(cell.counter, clock.get(cell.actor, 0))
-    since = min([cell.time for cell in cells], default=0)  # The clock also covers older cells that had expired.
-    return msgspec.msgpack.encode(Context(clock, marks=tuple(marks_for(cells)), since=since))
+    for element in elements:
+        clock[element.actor] = max(element.counter, clock.get(element.actor, 0))
+    since = min(
+        [element.time for element in elements], default=0
+    )  # The clock also covers older elements that had expired.
+    return msgspec.msgpack.encode(Context(clock, marks=tuple(marks_for(elements)), since=since))
 
 
 def includes(context: Context, string: Sibling) -> bool:

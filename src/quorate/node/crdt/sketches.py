@@ -22,7 +22,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import Cell
+from quorate.dynamo.versions.record_types import Element
 from quorate.node.crdt.elements import HYPERLOGLOG, greatest_bytes, value_of
 from quorate.node.crdt.hyperloglog import REGISTERS
 
@@ -71,9 +71,12 @@ class Sketch(NamedTuple):
         registers = greatest_bytes([self.registers, registers])
         return self._replace(registers=registers, thinned_bytes=thinned_bytes, log=log)
 
-    def absorbing(self, older: Sequence[Cell]) -> Sketch:
+    def absorbing(self, older: Sequence[Element]) -> Sketch:
         """With the elements of its actor's older sketches."""
-        begins = [sketch_in(cell).absorbed or sketch_in(cell).run if has_log(cell) else cell.counter for cell in older]
+        begins = [
+            sketch_in(element).absorbed or sketch_in(element).run if has_log(element) else element.counter
+            for element in older
+        ]
         return self._replace(registers=union(older, self.registers), absorbed=min([self.absorbed or self.run, *begins]))
 
     def is_overdue(self, now_ms: int, kept_ms: int) -> bool:
@@ -102,9 +105,9 @@ class Sketch(NamedTuple):
 
 
 class Writer:
-    """Adds the registers in `added`, a cell of the event, to the sketches of its actor."""
+    """Adds the registers in `added`, an element of the event, to the sketches of its actor."""
 
-    def __init__(self, added: Cell, now_ms: int, kept_ms: int, lost_ms: int) -> None:
+    def __init__(self, added: Element, now_ms: int, kept_ms: int, lost_ms: int) -> None:
         """`kept_ms`: how long a reset can be under way. `lost_ms`: when (Unix milliseconds) a replica last became
         unreachable, if one may still hold a reset; 0: none may."""
         self._added = added
@@ -112,8 +115,8 @@ class Writer:
         self._kept_ms = kept_ms
         self._lost_ms = lost_ms
 
-    def add(self, own: list[Cell], raises: bool) -> list[Cell] | None:
-        """Those of the actor's cells `own` that stay, and then the new one. None: nothing has to be stored.
+    def add(self, own: list[Element], raises: bool) -> list[Element] | None:
+        """Those of the actor's elements `own` that stay, and then the new one. None: nothing has to be stored.
 
         `raises`: the key's estimate may change. Otherwise the elements matter only if a reset is on its way.
         """
@@ -122,8 +125,10 @@ class Writer:
         assert isinstance(registers, bytes)
         last = max(logged, key=_counter, default=None)
         sketch = None if last is None else sketch_in(last)
-        others = [cell for cell in own if cell is not last]
-        counter = added.counter + any(cell.dot == added.dot for cell in others)  # The event may have assigned one.
+        others = [element for element in own if element is not last]
+        counter = added.counter + any(
+            element.dot == added.dot for element in others
+        )  # The event may have assigned one.
         is_shared = sketch is not None and 0 < lost_ms != sketch.lost_ms
         if last is None or sketch is None or (is_shared and len(own) < SKETCHES_MAX and last.time < added.time):
             if not raises and not lost_ms:
@@ -140,29 +145,31 @@ class Writer:
         if others and not lost_ms and sketch.logged_after >> LOGICAL_BITS < now_ms - self._kept_ms:
             # Each reset that is still to arrive has seen the older sketches whole.
             others, sketch = [], sketch.absorbing(others)
-        return [*others, Cell(added.name, added.actor, counter, added.time, sketch.encoded())]
+        return [*others, Element(added.name, added.actor, counter, added.time, sketch.encoded())]
 
 
-def union(cells: Sequence[Cell], registers: bytes) -> bytes:
-    return greatest_bytes([registers, *[cell.value[:REGISTERS] for cell in cells if isinstance(cell.value, bytes)]])
+def union(elements: Sequence[Element], registers: bytes) -> bytes:
+    return greatest_bytes(
+        [registers, *[element.value[:REGISTERS] for element in elements if isinstance(element.value, bytes)]]
+    )
 
 
-def includes(cells: Sequence[Cell], registers: bytes) -> bool:
+def includes(elements: Sequence[Element], registers: bytes) -> bool:
     """True if `registers` would raise none of these sketches' registers."""
-    before = value_of(cells)
+    before = value_of(elements)
     assert isinstance(before, bytes)
     return greatest_bytes([before, registers]) == before
 
 
-def has_log(cell: Cell) -> bool:
+def has_log(element: Element) -> bool:
     """False for other types, and for sketches that were assigned, as by COPY, or stored by an old release."""
-    value = cell.value
-    return cell.name == HYPERLOGLOG and isinstance(value, bytes) and len(value) >= _LOG_AT
+    value = element.value
+    return element.name == HYPERLOGLOG and isinstance(value, bytes) and len(value) >= _LOG_AT
 
 
-def sketch_in(cell: Cell) -> Sketch:
-    """`cell` has a log."""
-    value = cell.value
+def sketch_in(element: Element) -> Sketch:
+    """`element` has a log."""
+    value = element.value
     assert isinstance(value, bytes)
     run, lost_ms, logged_after, absorbed, thinned_bytes = _HEAD.unpack_from(value, REGISTERS)
     return Sketch(value[:REGISTERS], run, lost_ms, logged_after, absorbed, thinned_bytes, value[_LOG_AT:])

@@ -11,7 +11,7 @@ from operator import attrgetter, itemgetter
 from typing import Final, NamedTuple
 
 from quorate.base.keyspace import prefix_end
-from quorate.dynamo.versions.record_types import Cells
+from quorate.dynamo.versions.record_types import Elements
 from quorate.node.crdt.elements import SET, SORTED_SET, lone_scores, value_of, values
 from quorate.node.crdt.merge import differences
 from quorate.node.pages import tree
@@ -21,7 +21,7 @@ from quorate.node.pages.members import Members, PagedMembers, bounded
 Entry = tuple[float, bytes]
 """(score, member)"""
 _FEW: Final = 20
-"""If more than one cell in so many is new, all members are sorted again."""
+"""If more than one element in so many is new, all members are sorted again."""
 _score: Final = itemgetter(0)
 _name: Final = attrgetter("name")
 
@@ -36,11 +36,11 @@ class Place(NamedTuple):
 class SortedSet:
     """A sorted set; or a set, whose members all have the score 1, as in Redis."""
 
-    __slots__ = ("_members", "_ranked", "cells")
+    __slots__ = ("_members", "_ranked", "elements")
 
-    def __init__(self, cells: Cells) -> None:
-        self.cells = cells
-        self._members = Members(cells)
+    def __init__(self, elements: Elements) -> None:
+        self.elements = elements
+        self._members = Members(elements)
         self._ranked: list[Entry] | None = None
 
     @property
@@ -50,14 +50,14 @@ class SortedSet:
             self._ranked = sorted(self.entries())
         return self._ranked
 
-    def followed_by(self, cells: Cells) -> SortedSet:
-        """The sorted set that these cells are. If few of them are new, its order is worked out of this one's."""
-        new = SortedSet(cells)
+    def followed_by(self, elements: Elements) -> SortedSet:
+        """The sorted set that these elements are. If few of them are new, its order is worked out of this one's."""
+        new = SortedSet(elements)
         if self._ranked is None:
             return new
-        gone, added = differences(self.cells, cells)
-        changed = [cell.name for cell in gone + added]
-        if len(changed) > len(cells) // _FEW:
+        gone, added = differences(self.elements, elements)
+        changed = [element.name for element in gone + added]
+        if len(changed) > len(elements) // _FEW:
             return new
         new._ranked = ranked = list(self._ranked)
         for name in dict.fromkeys(changed):
@@ -71,7 +71,7 @@ class SortedSet:
 
     def entries(self) -> list[Entry]:
         """All members, by name."""
-        return _entries(self.cells)
+        return _entries(self.elements)
 
     def score(self, member: bytes) -> float | None:
         found = self._members.named(SORTED_SET + member)
@@ -104,7 +104,7 @@ class SortedSet:
 
 
 class PagedSortedSet(SortedSet):
-    """It has no `cells`, and so no `ranked` and no `entries`. Every method may raise `PagesMissing`."""
+    """It has no `elements`, and so no `ranked` and no `entries`. Every method may raise `PagesMissing`."""
 
     __slots__ = ("_paged",)
 
@@ -128,13 +128,13 @@ class PagedSortedSet(SortedSet):
         return tree.index(self._paged.pages, self._paged.shown.order, key)
 
 
-def _entries(cells: Cells) -> list[Entry]:
-    if cells and cells[0].name[:1] == SET:
-        return [(1.0, name) for name, _ in values(cells)]
-    if len(set(map(_name, cells))) < len(cells):
-        return [(_number(value), name) for name, value in values(cells)]
+def _entries(elements: Elements) -> list[Entry]:
+    if elements and elements[0].name[:1] == SET:
+        return [(1.0, name) for name, _ in values(elements)]
+    if len(set(map(_name, elements))) < len(elements):
+        return [(_number(value), name) for name, value in values(elements)]
     # Nearly always, nothing is concurrent. This takes a fifth of the time.
-    return list(zip(lone_scores(cells), [cell.name[1:] for cell in cells], strict=True))
+    return list(zip(lone_scores(elements), [element.name[1:] for element in elements], strict=True))
 
 
 def _number(value: object) -> float:
@@ -154,18 +154,18 @@ class RecentSortedSets:
         self._sets: dict[bytes, SortedSet] = {}
         """By the key's name, least recently used first."""
 
-    def read(self, name: bytes, cells: Cells) -> SortedSet:
-        """The sorted set with these cells."""
-        if len(cells) < self._members_min:
-            return SortedSet(cells)
+    def read(self, name: bytes, elements: Elements) -> SortedSet:
+        """The sorted set with these elements."""
+        if len(elements) < self._members_min:
+            return SortedSet(elements)
         found = self._sets.pop(name, None)
         if found is None:
-            found = SortedSet(cells)
+            found = SortedSet(elements)
         else:
-            self._members -= len(found.cells)
-            found = found.followed_by(cells)
+            self._members -= len(found.elements)
+            found = found.followed_by(elements)
         self._sets[name] = found
-        self._members += len(cells)
+        self._members += len(elements)
         while self._members > self._members_max and len(self._sets) > 1:
-            self._members -= len(self._sets.pop(next(iter(self._sets))).cells)
+            self._members -= len(self._sets.pop(next(iter(self._sets))).elements)
         return found

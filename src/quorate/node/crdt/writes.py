@@ -1,6 +1,6 @@
 """What typed commands do to the values of a key, and what they reply.
 
-Writes of one key that wait for each other are applied one after the other, and become one event (`cell_events`).
+Writes of one key that wait for each other are applied one after the other, and become one event (`element_events`).
 """
 
 from __future__ import annotations
@@ -11,17 +11,17 @@ from operator import attrgetter
 from typing import Final
 
 from quorate.base.errors import CallerError, WrongType
-from quorate.base.limits import BYTES_PAGED_MAX, CELLS_BYTES_MAX, CELLS_MAX, MEMBERS_PAGED_MAX
+from quorate.base.limits import BYTES_PAGED_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX, MEMBERS_PAGED_MAX
 from quorate.base.numbers import amount_of, number_of, refuse_overflow, text_of, total
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.versions.dotted_version_vectors import as_blind, name_of_put
 from quorate.dynamo.versions.record_types import (
     VALUE,
     Actor,
-    Cell,
-    Cells,
-    CellValue,
     Context,
+    Element,
+    Elements,
+    ElementValue,
     Mark,
     MarkedSum,
     Record,
@@ -51,7 +51,7 @@ from quorate.node.crdt.changes import (
     IF_PRESENT,
     IF_SCORE_WITHIN,
     IF_UNCHANGED,
-    KEEP_LIFETIME,
+    KEEP_EXPIRY,
     NO_MARKS,
     NOT_CONTINUED,
     PATCH,
@@ -60,7 +60,7 @@ from quorate.node.crdt.changes import (
     REMOVE,
     REMOVE_SEEN,
     RESCORE,
-    SWAP_LIFETIME,
+    SWAP_EXPIRY,
     UNCHANGED,
     WITHDRAW,
     Change,
@@ -69,16 +69,16 @@ from quorate.node.crdt.changes import (
     continued_time,
     place_in,
 )
-from quorate.node.crdt.events import NOTHING_KEPT, CellEvent
+from quorate.node.crdt.events import NOTHING_KEPT, ElementEvent
 from quorate.node.crdt.hyperloglog import REGISTERS
 from quorate.node.crdt.merge import place_of
 from quorate.node.crdt.sums import is_run, marks_for, run_of, without_marked
-from quorate.node.expiry.kept_expiry import KeptLifetime, lifetime_to_keep
+from quorate.node.expiry.kept_expiry import KeptExpiry, lifetime_to_keep
 from quorate.node.expiry.key_epochs import holds_values, is_replaced_after
 
 _name: Final = attrgetter("name")
-_CELL_BYTES: Final = 40
-"""What a cell takes beside its name, and beside a value of more than a few bytes."""
+_ELEMENT_BYTES: Final = 40
+"""What an element takes beside its name, and beside a value of more than a few bytes."""
 _FLOAT_INTEGERS_END: Final = 1 << 53
 """A float holds every integer below this."""
 _NO_INTEGER: Final = {
@@ -97,7 +97,7 @@ def _added(score: float, amount: float) -> float:
 
 
 def _stored_sum(sum_: int | Decimal, amount: int | float) -> int | float:
-    """A partial sum to which `amount` was added, as a cell holds it. Raises `CallerError` if it cannot."""
+    """A partial sum to which `amount` was added, as an element holds it. Raises `CallerError` if it cannot."""
     refuse_overflow(sum_)
     if isinstance(sum_, int):
         return sum_
@@ -110,11 +110,11 @@ def _stored_sum(sum_: int | Decimal, amount: int | float) -> int | float:
 
 
 def _size_of(name: bytes, value: StoredValue) -> int:
-    """What a cell takes in bytes, about."""
-    return len(name) + _CELL_BYTES + (len(value) if isinstance(value, bytes) else 0)
+    """What an element takes in bytes, about."""
+    return len(name) + _ELEMENT_BYTES + (len(value) if isinstance(value, bytes) else 0)
 
 
-class CellWrite:
+class ElementWrite:
     """Applies changes to `record`; `result` is what comes of it."""
 
     def __init__(
@@ -132,17 +132,17 @@ class CellWrite:
         `beside`: the members and bytes that are in pages, if `record` is an excerpt. None: it cannot be paged.
         """
         self._beside = beside or (0, 0)
-        self._limits = (CELLS_MAX, CELLS_BYTES_MAX) if beside is None else (MEMBERS_PAGED_MAX, BYTES_PAGED_MAX)
+        self._limits = (ELEMENTS_MAX, ELEMENTS_BYTES_MAX) if beside is None else (MEMBERS_PAGED_MAX, BYTES_PAGED_MAX)
         self._record = record if record is not None else Record({}, [])
-        self.event = event = CellEvent(self._record, actor, time, now_ms, rules or Rules())
+        self.event = event = ElementEvent(self._record, actor, time, now_ms, rules or Rules())
         self._linear = rules is not None and rules.linear
         self._actor = actor
         self._counter = event.counter
         self._last_counter = event.counter
         self._siblings = event.found.siblings
-        self._cells = event.found.cells
-        self._written: dict[bytes, list[Cell]] = {}
-        """The cells that were changed, as they are now."""
+        self._elements = event.found.elements
+        self._written: dict[bytes, list[Element]] = {}
+        """The elements that were changed, as they are now."""
         self._resets: list[bytes] = []
         self.changed = False
         """Is there anything to store?"""
@@ -152,12 +152,12 @@ class CellWrite:
         """The type that readers see; None: to be found out."""
         self._revealed: bytes | None = None
         self._growth = (0, 0)
-        """What the changes of one request add at most: cells and bytes."""
+        """What the changes of one request add at most: elements and bytes."""
         self._room = (0, 0)
-        """What may be added before all cells are counted again: counting takes longer than a change."""
+        """What may be added before all elements are counted again: counting takes longer than a change."""
         if size_bytes >= 0:
-            count = len(self._cells)
-            size_bytes += _CELL_BYTES * count + self._beside[1]
+            count = len(self._elements)
+            size_bytes += _ELEMENT_BYTES * count + self._beside[1]
             self._room = (self._limits[0] - count - self._beside[0], self._limits[1] - size_bytes)
 
     @property
@@ -175,9 +175,9 @@ class CellWrite:
             return [1]  # It has only waited for earlier writes.
         if changes[0].action != CLEAR and not (changes[0].action == REMOVE_SEEN and changes[0].name == read.COUNTER):
             self._refuse_other_type(read.COUNTER if changes[0].action == EXCHANGE else changes[0].name[:1])
-        if changes[-1].action == KEEP_LIFETIME:
+        if changes[-1].action == KEEP_EXPIRY:
             return self._apply_keeping_lifetime(changes[:-1])
-        before = (dict(self._written), self._cells, self._siblings, self.changed, event.cleared, event.may_spare)
+        before = (dict(self._written), self._elements, self._siblings, self.changed, event.cleared, event.may_spare)
         lifetime = (event.since, event.expiry_ms, event.own, event.sets_lifetime, event.drops_lifetime, event.kept)
         self._growth, self._resets = (0, 0), []
         try:
@@ -185,7 +185,7 @@ class CellWrite:
             self._refuse_growth()
         except CallerError:
             self._shown = None
-            self._written, self._cells, self._siblings, self.changed, event.cleared, event.may_spare = before
+            self._written, self._elements, self._siblings, self.changed, event.cleared, event.may_spare = before
             event.since, event.expiry_ms, event.own, event.sets_lifetime, event.drops_lifetime, event.kept = lifetime
             raise
         event.reset_names.update(self._resets)
@@ -200,7 +200,7 @@ class CellWrite:
         outcomes.append(None)
         return outcomes
 
-    def _lifetime_to_keep(self) -> KeptLifetime:
+    def _lifetime_to_keep(self) -> KeptExpiry:
         """That of the record, as the earlier requests of this event have left it."""
         event = self.event
         if not self.changed:
@@ -210,7 +210,7 @@ class CellWrite:
         kept = event.kept if event.cleared else lifetime_to_keep(self._record, event.now_ms)
         if event.sets_lifetime:
             kept = kept.changed(event.time, event.now_ms, event.expiry_ms)
-        return KeptLifetime(kept.origin, kept.changes, event.expiry_ms if event.own else -1, kept.stamp)
+        return KeptExpiry(kept.origin, kept.changes, event.expiry_ms if event.own else -1, kept.stamp)
 
     def _patch(self, change: Change) -> int:
         strings = read.with_counter(self._siblings, self._counted(self._at(read.COUNTER)))
@@ -232,17 +232,21 @@ class CellWrite:
 
     def take_back(self, name: bytes, dot: tuple[Actor, int]) -> None:
         """Remove what the event `dot` wrote under `name`."""
-        self._written[name] = [cell for cell in self._at(name) if cell.dot != dot]
+        self._written[name] = [element for element in self._at(name) if element.dot != dot]
         self._shown = None
 
     def correct(self, name: bytes, dot: tuple[Actor, int], value: bytes) -> None:
         """Replace what the event `dot` wrote under `name`, if it is still there."""
-        self._written[name] = [self.event.cell(name, value) if cell.dot == dot else cell for cell in self._at(name)]
+        self._written[name] = [
+            self.event.element(name, value) if element.dot == dot else element for element in self._at(name)
+        ]
 
     def reveal(self, kind: bytes) -> bool:
-        """Accept changes to the cells of this type although a concurrent type hides them. False: none are hidden."""
-        cells = self._now()
-        is_hidden = bool(kind and read.cells_of_type(cells, kind)) and read.shown_type(self._siblings, cells) != kind
+        """Accept changes to the elements of this type although a concurrent type hides them. False: none are hidden."""
+        elements = self._now()
+        is_hidden = (
+            bool(kind and read.elements_of_type(elements, kind)) and read.shown_type(self._siblings, elements) != kind
+        )
         if is_hidden:
             self._revealed = kind
         return is_hidden
@@ -251,46 +255,46 @@ class CellWrite:
         if not self._shown:
             self._shown = read.shown_type(self._siblings, self._now())
             if not self._shown:
-                self.event.begin_generation()
+                self.event.begin_key_epoch()
         if self._shown and kind not in (self._shown, read.EXPIRY) and kind != self._revealed:
             raise WrongType(read.wrong_type(self._shown, kind))
 
-    def _now(self) -> Cells:
-        """All cells as they are by now."""
+    def _now(self) -> Elements:
+        """All elements as they are by now."""
         if not self._written:
-            return self._cells
-        cells: list[Cell] = []
+            return self._elements
+        elements: list[Element] = []
         at = 0
         for name in sorted(self._written) if len(self._written) > 1 else list(self._written):
-            begin = read.index_of_name(self._cells, name)
-            cells += self._cells[at:begin]
+            begin = read.index_of_name(self._elements, name)
+            elements += self._elements[at:begin]
             written = self._written[name]
-            cells += sorted(written, key=place_of) if len(written) > 1 else written
+            elements += sorted(written, key=place_of) if len(written) > 1 else written
             at = begin
-            while at < len(self._cells) and self._cells[at].name == name:
+            while at < len(self._elements) and self._elements[at].name == name:
                 at += 1
-        cells += self._cells[at:]
-        return tuple(cells)
+        elements += self._elements[at:]
+        return tuple(elements)
 
-    def _at(self, name: bytes) -> list[Cell]:
+    def _at(self, name: bytes) -> list[Element]:
         found = self._written.get(name)
-        return list(read.cells_of(self._cells, name)) if found is None else found
+        return list(read.elements_of(self._elements, name)) if found is None else found
 
-    def _counted(self, cells: list[Cell]) -> Cells:
-        """`cells` of one name, without the increments that were reset."""
-        return without_marked(tuple(cells), self.event.marks)
+    def _counted(self, elements: list[Element]) -> Elements:
+        """`elements` of one name, without the increments that were reset."""
+        return without_marked(tuple(elements), self.event.marks)
 
-    def _value(self, cells: list[Cell]) -> CellValue:
-        """What the cells of one name hold; None if there are none."""
-        counted = self._counted(cells)
+    def _value(self, elements: list[Element]) -> ElementValue:
+        """What the elements of one name hold; None if there are none."""
+        counted = self._counted(elements)
         return read.value_of(counted) if counted else None
 
-    def _reset(self, name: bytes, cells: list[Cell]) -> None:
+    def _reset(self, name: bytes, elements: list[Element]) -> None:
         """Replace everything that has this name."""
-        self._written[name] = cells
+        self._written[name] = elements
         self._resets.append(name)
         self.changed = True
-        if not cells:
+        if not elements:
             self._shown = None
 
     def _apply(self, change: Change) -> Outcome:
@@ -300,56 +304,56 @@ class CellWrite:
             return self._clear()
         if action == EXCHANGE:
             return self._exchange(change)
-        cells = self._at(name)
+        elements = self._at(name)
         if change.conditions:
             if (time := continued_time(change)) >= 0:
                 return self._continue(time)
-            if not self._meets(change, cells):
+            if not self._meets(change, elements):
                 return None
         if name == read.EXPIRY and action == ASSIGN:
             return self._set_lifetime(change.value)
-        if action in (SWAP_LIFETIME, GET_AND_EXPIRE):
+        if action in (SWAP_EXPIRY, GET_AND_EXPIRE):
             return self._swap_lifetime(change)
         if action == REMOVE:
-            return self._remove(change, cells) if cells else 0
+            return self._remove(change, elements) if elements else 0
         if action == REMOVE_SEEN:
             assert isinstance(change.value, bytes)
-            return self._remove_seen(name, cells, seen.decode(change.value))
+            return self._remove_seen(name, elements, seen.decode(change.value))
         if action == WITHDRAW:
-            return self._withdraw(name, cells, change.value)
-        return self._write(change, cells)
+            return self._withdraw(name, elements, change.value)
+        return self._write(change, elements)
 
-    def _write(self, change: Change, cells: list[Cell]) -> Outcome:
-        """Apply a change that leaves a value among `cells`."""
+    def _write(self, change: Change, elements: list[Element]) -> Outcome:
+        """Apply a change that leaves a value among `elements`."""
         name, action = change.name, change.action
-        added = not cells or action not in (ASSIGN, RESCORE)
+        added = not elements or action not in (ASSIGN, RESCORE)
         if not self._written and self.event.found.expired:
             self.event.require_room()
         self._growth = (self._growth[0] + added, self._growth[1] + _size_of(name, change.value))
         if action == ADD:
-            return self._add(name, cells, change.value)
+            return self._add(name, elements, change.value)
         if action == RAISE:
-            return self._raise(name, cells, change.value)
+            return self._raise(name, elements, change.value)
         if action == RESCORE:
-            return self._rescore(name, cells, change.value)
+            return self._rescore(name, elements, change.value)
         if action != ASSIGN:
             raise CallerError("a claim must be the only change of its request")
-        self._reset(name, [self.event.cell(name, change.value)])
-        if not cells:
+        self._reset(name, [self.event.element(name, change.value)])
+        if not elements:
             return ADDED
-        return CHANGED if read.value_of(self._written[name]) != self._value(cells) else UNCHANGED
+        return CHANGED if read.value_of(self._written[name]) != self._value(elements) else UNCHANGED
 
-    def _rescore(self, name: bytes, cells: list[Cell], how: CellValue) -> int:
-        before = self._value(cells)
+    def _rescore(self, name: bytes, elements: list[Element], how: ElementValue) -> int:
+        before = self._value(elements)
         assert isinstance(how, bytes) and (before is None or isinstance(before, float))
         score = rescoring.applied(how, before)
         if score is None or (before is not None and read.score_of(score) == read.score_of(before)):
             return UNCHANGED  # An assignment would undo a concurrent removal.
-        self._reset(name, [self.event.cell(name, read.score_of(score))])
+        self._reset(name, [self.event.element(name, read.score_of(score))])
         return CHANGED
 
-    def _remove(self, change: Change, cells: list[Cell]) -> Outcome:
-        score = self._value(cells) if change.value == b"" else None
+    def _remove(self, change: Change, elements: list[Element]) -> Outcome:
+        score = self._value(elements) if change.value == b"" else None
         if change.value == b"" and self._has_expired(change.name):
             self._take(change.name)
         else:
@@ -360,20 +364,20 @@ class CellWrite:
         return self.event.merges and not self.event.cleared and bool(self.event.found.expired)
 
     def _has_expired(self, name: bytes) -> bool:
-        return self._keeps_expired() and bool(read.cells_of(self.event.found.expired, name))
+        return self._keeps_expired() and bool(read.elements_of(self.event.found.expired, name))
 
     def _take(self, name: bytes) -> None:
         """Remove what lives under this name, for a client. Expired values stay: no client has got them, and the other
         side of a partition may have prolonged them."""
-        event, cells = self.event, self._at(name)
-        event.seen_marks += marks_for([cell for cell in cells if cell.actor != self._actor])
-        event.remove_copies(cells)
+        event, elements = self.event, self._at(name)
+        event.seen_marks += marks_for([element for element in elements if element.actor != self._actor])
+        event.remove_copies(elements)
         if name == read.COUNTER:
             event.remove_strings([one.dot for one in self._siblings])
             self._siblings = []
         self._written[name], self._shown, self.changed = [], None, True
 
-    def _set_lifetime(self, expiry_ms: CellValue) -> int:
+    def _set_lifetime(self, expiry_ms: ElementValue) -> int:
         assert isinstance(expiry_ms, int)
         event = self.event
         had_one = event.own or bool(event.expiry_ms)
@@ -400,107 +404,109 @@ class CellWrite:
             raise CallerError(NOT_CONTINUED)
         return CONTINUED if since else None  # A transaction's copies and old records have no generations.
 
-    def _meets(self, change: Change, cells: list[Cell]) -> bool:
+    def _meets(self, change: Change, elements: list[Element]) -> bool:
         conditions = change.conditions
         if conditions == IF_UNCHANGED:
-            self._refuse_unread(change, cells)
+            self._refuse_unread(change, elements)
             return False  # Nothing is removed.
         if conditions & IF_KEY_PRESENT:
             return bool(self._siblings) or read.has_names(self._now())
-        if (conditions & IF_ABSENT and cells) or (conditions & IF_PRESENT and not cells):
+        if (conditions & IF_ABSENT and elements) or (conditions & IF_PRESENT and not elements):
             return False
-        if cells and conditions & IF_SCORE_WITHIN:
-            score, bounds = self._value(cells) or 0.0, change.value
+        if elements and conditions & IF_SCORE_WITHIN:
+            score, bounds = self._value(elements) or 0.0, change.value
             assert isinstance(score, float) and isinstance(bounds, bytes)
             return read.score_in(bounds[:8]) <= score <= read.score_in(bounds[8:])
-        if not cells or not conditions & (IF_GREATER | IF_LESS):
+        if not elements or not conditions & (IF_GREATER | IF_LESS):
             return True
-        old = self._value(cells) or 0.0
+        old = self._value(elements) or 0.0
         assert isinstance(old, float), "only scores are compared"
         given = read.score_in(change.value)
         new = _added(old, given) if change.action == ADD else given
         return new > old if conditions & IF_GREATER else new < old
 
-    def _refuse_unread(self, change: Change, cells: list[Cell]) -> None:
+    def _refuse_unread(self, change: Change, elements: list[Element]) -> None:
         read_clock = seen.decode(change.value if isinstance(change.value, bytes) else b"").clock
-        dots = [cell.dot for cell in self._counted(cells)]
+        dots = [element.dot for element in self._counted(elements)]
         if change.name == read.COUNTER:
             dots += [one.dot for one in self._siblings]
         if not dots or not all(covers(read_clock, *dot) for dot in dots):
             raise WrongType("the value has changed since it was read")
 
-    def _add(self, name: bytes, cells: list[Cell], amount: CellValue) -> Outcome:
-        """Add to this actor's own sum in the cell."""
+    def _add(self, name: bytes, elements: list[Element], amount: ElementValue) -> Outcome:
+        """Add to this actor's own sum in the element."""
         if name[:1] == read.SORTED_SET:
-            return self._add_to_score(name, cells, read.score_in(amount))
+            return self._add_to_score(name, elements, read.score_in(amount))
         assert isinstance(amount, (int, float))
-        own = self._own_sum(cells)
-        number = self._sum(name, cells, amount)
+        own = self._own_sum(elements)
+        number = self._sum(name, elements, amount)
         if name == read.COUNTER and not self.event.merges and self._string() is not None:
             self._write_string(text_of(number))
-        elif not self.event.merges and own is None and self._assigned_now(cells):
-            self._written[name] = [self.event.cell(name, text_of(number))]
+        elif not self.event.merges and own is None and self._assigned_now(elements):
+            self._written[name] = [self.event.element(name, text_of(number))]
         else:
             sum_ = total([0 if own is None else read.amount_in(own.value) or 0, amount])
-            self._write_sum(name, cells, own, _stored_sum(sum_, amount))
+            self._write_sum(name, elements, own, _stored_sum(sum_, amount))
         self.changed = True
         return number if isinstance(number, int) and isinstance(amount, int) else text_of(number)
 
-    def _add_to_score(self, name: bytes, cells: list[Cell], amount: float) -> bytes:
+    def _add_to_score(self, name: bytes, elements: list[Element], amount: float) -> bytes:
         """The same in a sorted set. What is infinite stays so, whatever is added, so it is assigned."""
-        before = self._value(cells) or 0.0
+        before = self._value(elements) or 0.0
         assert isinstance(before, float)
         score = _added(before, amount)
-        own = self._own_sum(cells)
+        own = self._own_sum(elements)
         added = amount if own is None else amount + float(read.amount_in(own.value) or 0)
-        if isinf(score) or isinf(added) or (not self.event.merges and own is None and self._assigned_now(cells)):
-            self._reset(name, [self.event.cell(name, read.score_of(score))])
+        if isinf(score) or isinf(added) or (not self.event.merges and own is None and self._assigned_now(elements)):
+            self._reset(name, [self.event.element(name, read.score_of(score))])
         else:
-            self._write_sum(name, cells, own, added)
+            self._write_sum(name, elements, own, added)
             if self._linear and self._value(self._written[name]) != score:  # The partial sum has rounded otherwise.
-                self._reset(name, [self.event.cell(name, read.score_of(score))])
+                self._reset(name, [self.event.element(name, read.score_of(score))])
                 self._write_sum(name, self._written[name], None, 0)  # It shows that the score includes increments.
         self.changed = True
         after = self._value(self._written[name])  # The last digit may be another one than that of `score`.
         assert isinstance(after, float)
         return read.score_of(after)
 
-    def _write_sum(self, name: bytes, cells: list[Cell], own: Cell | None, amount: int | float) -> None:
+    def _write_sum(self, name: bytes, elements: list[Element], own: Element | None, amount: int | float) -> None:
         """Continue the run `own`, or begin one."""
         event = self.event
-        others = [cell for cell in cells if cell is not own]
+        others = [element for element in elements if element is not own]
         counter = self._counter
-        if any(cell.actor == self._actor and cell.counter == counter for cell in others):
-            counter = self._last_counter = counter + 1  # This event has assigned the cell, which took its first number.
+        if any(element.actor == self._actor and element.counter == counter for element in others):
+            counter = self._last_counter = (
+                counter + 1
+            )  # This event has assigned the element, which took its first number.
         value = Sum(self._counter if own is None else run_of(own)[2], amount) if event.merges else amount
-        self._written[name] = [*others, Cell(name, self._actor, counter, event.time, value)]
+        self._written[name] = [*others, Element(name, self._actor, counter, event.time, value)]
 
-    def _own_sum(self, cells: list[Cell]) -> Cell | None:
+    def _own_sum(self, elements: list[Element]) -> Element | None:
         """The run that this actor continues. One that was reset in part stays as it is, and so does a register's."""
         marks, merges = self.event.marks, self.event.merges
-        for cell in cells:
-            value = cell.value
-            if cell.actor != self._actor or read.amount_in(value) is None:
+        for element in elements:
+            value = element.value
+            if element.actor != self._actor or read.amount_in(value) is None:
                 continue
             if merges and not (isinstance(value, Sum) and value.run):
                 continue
-            if not (marks and run_of(cell) in marks) and not (type(value) is MarkedSum and value.reset):
-                return cell
+            if not (marks and run_of(element) in marks) and not (type(value) is MarkedSum and value.reset):
+                return element
         return None
 
-    def _assigned_now(self, cells: list[Cell]) -> bool:
+    def _assigned_now(self, elements: list[Element]) -> bool:
         """Has this very event replaced all that was there?"""
-        return len(cells) == 1 and cells[0].dot == self.dot
+        return len(elements) == 1 and elements[0].dot == self.dot
 
-    def _sum(self, name: bytes, cells: list[Cell], amount: int | float) -> int | Decimal:
+    def _sum(self, name: bytes, elements: list[Element], amount: int | float) -> int | Decimal:
         """What a hash's field or a string is after `amount` was added to it."""
         kind = name[:1]
-        value: CellValue
+        value: ElementValue
         if kind == read.COUNTER:
             text = self._siblings[-1].value if self._siblings else None
-            value = read.text_with(text, read.amounts_in(self._counted(cells))) if cells else text
+            value = read.text_with(text, read.amounts_in(self._counted(elements))) if elements else text
         else:
-            value = self._value(cells)
+            value = self._value(elements)
         assert value is None or isinstance(value, bytes)
         before = 0 if value is None else number_of(value)
         if isinstance(amount, int) and not isinstance(before, int):
@@ -511,34 +517,34 @@ class CellWrite:
         refuse_overflow(result)
         return result
 
-    def _raise(self, name: bytes, cells: list[Cell], registers: CellValue) -> int:
+    def _raise(self, name: bytes, elements: list[Element], registers: ElementValue) -> int:
         assert isinstance(registers, bytes)
-        event, counted = self.event, self._counted(cells)
+        event, counted = self.event, self._counted(elements)
         raises = not counted or not sketches.includes(counted, registers)
-        own = [cell for cell in counted if cell.actor == self._actor]
+        own = [element for element in counted if element.actor == self._actor]
         if event.merges and len(registers) == REGISTERS:
-            after = sketches.Writer(event.cell(name, registers), event.now_ms, *event.horizon()).add(own, raises)
+            after = sketches.Writer(event.element(name, registers), event.now_ms, *event.horizon()).add(own, raises)
         else:
-            after = [event.cell(name, sketches.union(own, registers))] if raises else None
+            after = [event.element(name, sketches.union(own, registers))] if raises else None
         if after is None:
             # Most additions to a large sketch raise nothing. They still restart the bucket's `ttl`.
             self.changed |= event.expiry_after_write() != event.expiry_ms
             return 0
         self._last_counter = max(self._last_counter, after[-1].counter)
-        # Cells that stay keep their stored form, without the effect of marks.
-        staying = [cell.dot for cell in after[:-1]]
-        self._written[name] = [*[one for one in cells if one.actor != self._actor or one.dot in staying], after[-1]]
+        # Elements that stay keep their stored form, without the effect of marks.
+        staying = [element.dot for element in after[:-1]]
+        self._written[name] = [*[one for one in elements if one.actor != self._actor or one.dot in staying], after[-1]]
         self.changed = True
         return int(raises)
 
     def _clear(self) -> int:
         had = bool(self._siblings) or bool(self._now())
         self._written = {}
-        self._cells = ()
+        self._elements = ()
         self._siblings = []
         self._shown = None
         self.event.cleared, self.event.may_spare, self.event.kept = True, False, NOTHING_KEPT
-        self.event.begin_generation()
+        self.event.begin_key_epoch()
         # What has expired goes too: a longer lifetime from elsewhere must not bring back what was deleted.
         self.changed |= had or holds_values(self._record)
         return int(had)
@@ -587,12 +593,12 @@ class CellWrite:
         else:
             self._take(read.COUNTER)
 
-    def _remove_seen(self, name: bytes, cells: list[Cell], context: Context) -> int:
+    def _remove_seen(self, name: bytes, elements: list[Element], context: Context) -> int:
         event, clock = self.event, context.clock
         strings = [one for one in self._siblings if name == read.COUNTER and seen.includes(context, one)]
-        gone = [cell for cell in cells if covers(clock, *cell.dot) and cell.time >= context.since]
+        gone = [element for element in elements if covers(clock, *element.dot) and element.time >= context.since]
         copies = event.remove_copies(gone)
-        kept = [cell for cell in cells if cell not in gone and place_of(cell) not in copies]
+        kept = [element for element in elements if element not in gone and place_of(element) not in copies]
         marks = marks_for(gone) + self._marks_of_continued(name, kept, context)
         if not strings and not gone and not marks:
             self._note_taken(context.ended)
@@ -622,9 +628,9 @@ class CellWrite:
             event.taken += puts
             self.changed |= bool(puts) and event.names_taken()
 
-    def _marks_of_continued(self, name: bytes, cells: list[Cell], context: Context) -> list[Mark]:
-        """Marks for the runs among `cells` that have grown since they were read."""
-        runs = [run_of(cell) for cell in cells if is_run(cell)]
+    def _marks_of_continued(self, name: bytes, elements: list[Element], context: Context) -> list[Mark]:
+        """Marks for the runs among `elements` that have grown since they were read."""
+        runs = [run_of(element) for element in elements if is_run(element)]
         marks = []
         for mark in context.marks:
             run = (name, mark.actor, mark.run)
@@ -637,24 +643,24 @@ class CellWrite:
             marks.append(Mark(name, mark.actor, mark.run, mark.counter, mark.time, amount, True))
         return marks
 
-    def _withdraw(self, name: bytes, cells: list[Cell], value: CellValue) -> int:
+    def _withdraw(self, name: bytes, elements: list[Element], value: ElementValue) -> int:
         if name == read.COUNTER:
-            strings = read.with_counter(self._siblings, self._counted(cells))
+            strings = read.with_counter(self._siblings, self._counted(elements))
             if strings and strings[-1].value == value:
                 return self._clear()
-        elif cells:
-            now = self._value(cells)
+        elif elements:
+            now = self._value(elements)
             if value == (read.score_of(now) if isinstance(now, float) else now):
                 self._reset(name, [])
                 return 1
-        if not isinstance(value, bytes) or not read.amounts_in(cells):
+        if not isinstance(value, bytes) or not read.amounts_in(elements):
             return 0
         if name[:1] == read.SORTED_SET:
-            self._add(name, cells, read.score_of(-read.score_in(value)))
+            self._add(name, elements, read.score_of(-read.score_in(value)))
             return 1
         number = number_of(value)
         if number is not None:
-            self._add(name, cells, amount_of(-number))
+            self._add(name, elements, amount_of(-number))
         return int(number is not None)
 
     def _write_string(self, value: bytes, content_type: str = "", blind: bool = True) -> None:
@@ -673,11 +679,11 @@ class CellWrite:
         self._room = (self._room[0] - added, self._room[1] - added_bytes)
         if not added_bytes or min(self._room[0], self._room[1]) >= 0:
             return
-        cells = self._now()
-        size_bytes = sum(map(len, map(_name, cells))) + _CELL_BYTES * len(cells)
-        if cells and cells[-1].name[:1] not in (read.SET, read.SORTED_SET):
-            size_bytes += sum([len(cell.value) for cell in cells if isinstance(cell.value, bytes)])
-        count, (count_max, bytes_max) = len(cells), self._limits
+        elements = self._now()
+        size_bytes = sum(map(len, map(_name, elements))) + _ELEMENT_BYTES * len(elements)
+        if elements and elements[-1].name[:1] not in (read.SET, read.SORTED_SET):
+            size_bytes += sum([len(element.value) for element in elements if isinstance(element.value, bytes)])
+        count, (count_max, bytes_max) = len(elements), self._limits
         if not self.event.cleared:
             count, size_bytes = count + self._beside[0], size_bytes + self._beside[1]
         self._room = (count_max - count, bytes_max - size_bytes)

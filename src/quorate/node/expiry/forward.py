@@ -16,14 +16,14 @@ from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
-from quorate.node.expiry.messages import ForwardLifetime
-from quorate.node.store import LifetimeRequest, LifetimeResult
+from quorate.node.expiry.messages import ForwardExpiry
+from quorate.node.store import ExpiryRequest, ExpiryResult
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator
 
 
-class LifetimeForward:
+class ExpiryForward:
     """Asks the replicas one by one, as long as they are unavailable."""
 
     reply_kinds: ClassVar[tuple[type, ...]] = (ForwardReply,)
@@ -31,9 +31,9 @@ class LifetimeForward:
     def __init__(
         self,
         coordinator: Coordinator,
-        request: LifetimeRequest,
+        request: ExpiryRequest,
         replicas: tuple[int, ...],
-        reply: Callable[[LifetimeResult | Failure], None],
+        reply: Callable[[ExpiryResult | Failure], None],
     ) -> None:
         self._coordinator = coordinator
         self._request = replace(request, timeout_ms=0)
@@ -54,7 +54,7 @@ class LifetimeForward:
         coordinator = self._coordinator
         self._sent_ms = coordinator.ports.clock.monotonic_ms()
         left_ms = int(self._ends_ms - self._sent_ms)
-        message = ForwardLifetime(self._id, left_ms, coordinator.view.version, self._request)
+        message = ForwardExpiry(self._id, left_ms, coordinator.view.version, self._request)
         while self._candidates and left_ms > 0:
             self._target = self._candidates.pop(0)
             if coordinator.peers.send(self._target, message):
@@ -69,7 +69,7 @@ class LifetimeForward:
             raise PeerError("the answer to a LifetimeRequest was a PutResult")
         self._coordinator.peers.detector.on_result(member)
         if isinstance(result, GetResult):
-            self._finish(LifetimeResult(result.siblings, result.collection))
+            self._finish(ExpiryResult(result.siblings, result.collection))
         elif result.kind in ("unavailable", "stale"):
             self._ask_next(replace(result, kind="unavailable"))
         else:
@@ -94,16 +94,16 @@ class LifetimeForward:
         why = f"the write was handed to {self._coordinator.peers.names([self._target])[0]}, which did not answer"
         self._finish(self._coordinator.load.put_failed(Failure("unknown", why)))
 
-    def _finish(self, result: LifetimeResult | Failure) -> None:
+    def _finish(self, result: ExpiryResult | Failure) -> None:
         self._coordinator.load.in_flight -= 1
         self._coordinator.peers.requests.close(self._id)
         self._reply(result)
 
 
 def serve_forwarded(
-    coordinator: Coordinator, request: LifetimeRequest, remaining_ms: int, reply: Callable[[Any], None]
+    coordinator: Coordinator, request: ExpiryRequest, remaining_ms: int, reply: Callable[[Any], None]
 ) -> None:
-    def done(result: LifetimeResult | Failure) -> None:
+    def done(result: ExpiryResult | Failure) -> None:
         reply(result if isinstance(result, Failure) else GetResult(EMPTY_CONTEXT, result.siblings, result.collection))
 
-    coordinator.change_lifetime(replace(request, timeout_ms=remaining_ms), done)
+    coordinator.change_expiry(replace(request, timeout_ms=remaining_ms), done)

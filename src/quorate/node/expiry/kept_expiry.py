@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from quorate.dynamo.versions.dotted_version_vectors import as_blind, kind_of, own_expiry_ms
-from quorate.dynamo.versions.record_types import BLIND, BY_BUCKET, LIFETIME_CHANGED, TOMBSTONE, Record, Sibling
+from quorate.dynamo.versions.record_types import BLIND, BY_BUCKET, EXPIRY_CHANGED, TOMBSTONE, Record, Sibling
 from quorate.node.crdt.elements import has_names
-from quorate.node.expiry.key_epochs import Generation, generation_of
+from quorate.node.expiry.key_epochs import KeyEpoch, key_epoch_of
 from quorate.node.expiry.origins import Origin, Stamp, next_change, origin_of, stamp_to_write, versions_in
 
 
-class KeptLifetime(NamedTuple):
+class KeptExpiry(NamedTuple):
     origin: Origin = ()
     """Empty: the value is a new one, and its own origin."""
     changes: int = 0
@@ -19,7 +19,7 @@ class KeptLifetime(NamedTuple):
     """As `own_expiry_ms` gives it."""
     stamp: Stamp | None = None
 
-    def changed(self, time: int, now_ms: int, expiry_ms: int) -> KeptLifetime:
+    def changed(self, time: int, now_ms: int, expiry_ms: int) -> KeptExpiry:
         """After a change in the event that writes the new value. `time`: the HLC time of that event."""
         stamp = self.stamp.changed(time) if self.stamp else None
         return self._replace(changes=next_change(self.origin, self.changes, now_ms, expiry_ms), stamp=stamp)
@@ -32,31 +32,31 @@ class KeptLifetime(NamedTuple):
         """Of a new value that has this expiry."""
         if not self.origin:
             return as_blind(kind_of(expiry_ms, own)) if blind else kind_of(expiry_ms, own)
-        kind = self.changes * LIFETIME_CHANGED + (0 if own else BY_BUCKET)
+        kind = self.changes * EXPIRY_CHANGED + (0 if own else BY_BUCKET)
         return kind + BLIND if blind and kind else kind  # `as_blind` would count a change.
 
 
-def lifetime_to_keep(record: Record, now_ms: int) -> KeptLifetime:
+def lifetime_to_keep(record: Record, now_ms: int) -> KeptExpiry:
     """The lifetime that a reader of `record` sees. An expired key keeps its origin: it may be prolonged elsewhere."""
-    found = generation_of(record, now_ms)
+    found = key_epoch_of(record, now_ms)
     expiry_ms = found.expiry_ms if found.lives and found.own else -1
-    if found.siblings and not (found.since or found.cells or found.expiry_ms):
+    if found.siblings and not (found.since or found.elements or found.expiry_ms):
         expiry_ms = own_expiry_ms(found.siblings[-1].kind, found.siblings[-1].expiry_ms)
     string = _string_to_follow(record, found)
-    origin = _origin_of_cells(record, found) if string is None else origin_of(string)
+    origin = _origin_of_elements(record, found) if string is None else origin_of(string)
     changes = max([one.changes for one in versions_in(record) if one.origin == origin], default=0)
     stamp = None if string is None else stamp_to_write(string)
-    return KeptLifetime(origin, changes, expiry_ms, stamp or (Stamp() if origin else None))
+    return KeptExpiry(origin, changes, expiry_ms, stamp or (Stamp() if origin else None))
 
 
-def _string_to_follow(record: Record, found: Generation) -> Sibling | None:
+def _string_to_follow(record: Record, found: KeyEpoch) -> Sibling | None:
     if found.lives:
         return found.siblings[-1] if found.siblings else None
     strings = [one for one in record.siblings if one.kind != TOMBSTONE and one.time >= found.previous]
     return max(strings, key=lambda one: one.time, default=None)
 
 
-def _origin_of_cells(record: Record, found: Generation) -> Origin:
+def _origin_of_elements(record: Record, found: KeyEpoch) -> Origin:
     if found.lives:
         return 0, found.since
-    return (0, found.previous) if has_names(record.cells) else ()
+    return (0, found.previous) if has_names(record.elements) else ()

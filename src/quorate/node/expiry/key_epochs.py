@@ -1,24 +1,24 @@
-"""The one lifetime of a key with cells, and the generation that it belongs to.
+"""The one lifetime of a key with elements, and the generation that it belongs to.
 
-A *generation* lasts from the write that creates a key to the end of its lifetime. It consists of the siblings and cells
-that were written in that time. A write after the end begins the next generation, and leaves the old cells in the
-record: the other side of a partition may have extended their lifetime.
+A *generation* lasts from the write that creates a key to the end of its lifetime. It consists of the siblings and
+elements that were written in that time. A write after the end begins the next generation, and leaves the old elements
+in the record: the other side of a partition may have extended their lifetime.
 
 The record holds *claims* of the form "the generation that began at `since` ends at `expiry_ms`":
 
 - each string, with its own expiry;
-- the cell `EXPIRY`, which commands such as EXPIRE and PERSIST write;
-- the cell `LATEST`, in which every write repeats the lifetime that it saw, or renews the bucket's.
+- the element `EXPIRY`, which commands such as EXPIRE and PERSIST write;
+- the element `LATEST`, in which every write repeats the lifetime that it saw, or renews the bucket's.
 
 Claims that overlap in time are about the same generation. The longest one of a command counts, and otherwise the
 longest of all. A concurrent string that outlasts the command keeps its lifetime, and if that is the bucket's, later
-writes renew it. Claims merge as siblings and cells do, so all replicas come to the same result.
+writes renew it. Claims merge as siblings and elements do, so all replicas come to the same result.
 
-Cells do not show where one expired generation ends and the next begins. So a key that keeps several has *boundaries*:
-further cells `LATEST` that claim a generation of no length. They extend no lifetime, and tell a later write where it
-can cut without splitting a value.
+Elements do not show where one expired generation ends and the next begins. So a key that keeps several has
+*boundaries*: further elements `LATEST` that claim a generation of no length. They extend no lifetime, and tell a later
+write where it can cut without splitting a value.
 
-Plain strings without cells have no generations: each sibling expires by itself.
+Plain strings without elements have no generations: each sibling expires by itself.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import Final
 
-from quorate.compat.cells import counts_on_permanent_string, shared_lifetime
+from quorate.compat.elements import counts_on_permanent_string, shared_lifetime
 from quorate.dynamo.versions.dotted_version_vectors import live_siblings, own_expiry_ms
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import TOMBSTONE, Cell, Cells, Lifetime, Record, Sibling
-from quorate.node.crdt.elements import EXPIRY, LATEST, has_names, lifetime_cells, value_cells
+from quorate.dynamo.versions.record_types import TOMBSTONE, Element, Elements, Expiry, Record, Sibling
+from quorate.node.crdt.elements import EXPIRY, LATEST, has_names, lifetime_elements, value_elements
 from quorate.node.crdt.marked_sums import without_expired
 
 _since: Final = attrgetter("since")
@@ -53,18 +53,18 @@ class _Claim:
         return not self.expiry_ms or 0 < other.expiry_ms < self.expiry_ms
 
 
-class Generation:
+class KeyEpoch:
     """What lives in a record at one moment."""
 
-    __slots__ = ("cells", "expired", "expiry_ms", "own", "previous", "siblings", "since")
+    __slots__ = ("elements", "expired", "expiry_ms", "own", "previous", "siblings", "since")
 
-    def __init__(self, siblings: list[Sibling], cells: Cells) -> None:
+    def __init__(self, siblings: list[Sibling], elements: Elements) -> None:
         self.siblings = siblings
         """The oldest first."""
-        self.cells = cells
+        self.elements = elements
         """Of values. Marks are not subtracted yet (`node.crdt.sums`)."""
-        self.expired: Cells = ()
-        """The cells of values of earlier generations."""
+        self.expired: Elements = ()
+        """The elements of values of earlier generations."""
         self.since = 0
         """HLC time of its beginning. Everything earlier has expired."""
         self.previous = 0
@@ -76,34 +76,34 @@ class Generation:
 
     @property
     def lives(self) -> bool:
-        return bool(self.siblings) or bool(self.cells)
+        return bool(self.siblings) or bool(self.elements)
 
 
-def has_generations(cells: Cells) -> bool:
-    """False for cells in the old form (`compat.cells`)."""
-    return any(isinstance(cell.value, Lifetime) for cell in lifetime_cells(cells))
+def has_generations(elements: Elements) -> bool:
+    """False for elements in the old form (`compat.elements`)."""
+    return any(isinstance(element.value, Expiry) for element in lifetime_elements(elements))
 
 
-def boundary_at(time: int) -> Lifetime:
-    """The value of a boundary. Its cell has the same HLC `time`."""
-    return Lifetime(time, time >> LOGICAL_BITS, False, True)
+def boundary_at(time: int) -> Expiry:
+    """The value of a boundary. Its element has the same HLC `time`."""
+    return Expiry(time, time >> LOGICAL_BITS, False, True)
 
 
-def is_boundary(cell: Cell) -> bool:
-    value = cell.value
-    if cell.name != LATEST or not isinstance(value, Lifetime):
+def is_boundary(element: Element) -> bool:
+    value = element.value
+    if element.name != LATEST or not isinstance(value, Expiry):
         return False
-    return value.since == cell.time and 0 < value.expiry_ms <= cell.time >> LOGICAL_BITS and value.keeps_expired
+    return value.since == element.time and 0 < value.expiry_ms <= element.time >> LOGICAL_BITS and value.keeps_expired
 
 
 def holds_values(record: Record) -> bool:
     """Is there a value in it, even an expired one?"""
-    return has_names(record.cells) or any(sibling.kind != TOMBSTONE for sibling in record.siblings)
+    return has_names(record.elements) or any(sibling.kind != TOMBSTONE for sibling in record.siblings)
 
 
 def lives(record: Record, now_ms: int) -> bool:
     """Does a reader find a value?"""
-    return generation_of(record, now_ms).lives if record.cells else bool(live_siblings(record, now_ms))
+    return key_epoch_of(record, now_ms).lives if record.elements else bool(live_siblings(record, now_ms))
 
 
 def has_expired(record: Record, now_ms: int) -> bool:
@@ -113,30 +113,33 @@ def has_expired(record: Record, now_ms: int) -> bool:
 
 def is_replaced_after(record: Record, time: int) -> bool:
     """True if a delete, a string or a new generation is later than this HLC time, even beside concurrent members."""
-    begins = [cell.value.since for cell in lifetime_cells(record.cells) if isinstance(cell.value, Lifetime)]
+    begins = [
+        element.value.since for element in lifetime_elements(record.elements) if isinstance(element.value, Expiry)
+    ]
     return any(one > time for one in begins) or any(sibling.time > time for sibling in record.siblings)
 
 
-def generation_of(record: Record, now_ms: int) -> Generation:
+def key_epoch_of(record: Record, now_ms: int) -> KeyEpoch:
     """What readers see at `now_ms`."""
-    cells = record.cells
-    if not has_names(cells):
-        return Generation(live_siblings(record, now_ms), ())
-    heads = lifetime_cells(cells)
-    for cell in heads:
-        if isinstance(cell.value, Lifetime):
-            return claimed(live_siblings(record, 0), heads, value_cells(cells), now_ms)
+    elements = record.elements
+    if not has_names(elements):
+        return KeyEpoch(live_siblings(record, now_ms), ())
+    heads = lifetime_elements(elements)
+    for element in heads:
+        if isinstance(element.value, Expiry):
+            return claimed(live_siblings(record, 0), heads, value_elements(elements), now_ms)
     return _without_generations(record, now_ms)
 
 
-def claimed(siblings: list[Sibling], heads: Cells, values: Cells, now_ms: int) -> Generation:
-    """The generation that strings and the cells `LATEST` and `EXPIRY` (`heads`) claim, with what lives of `values`."""
-    found = Generation(siblings, values)
+def claimed(siblings: list[Sibling], heads: Elements, values: Elements, now_ms: int) -> KeyEpoch:
+    """The generation that strings and the elements `LATEST` and `EXPIRY` (`heads`) claim, with what lives of
+    `values`."""
+    found = KeyEpoch(siblings, values)
     only = None if siblings else _undisputed(heads)
     if only is not None and not 0 < (expiry_ms := only.expiry_ms) <= now_ms:
         found.since, found.expiry_ms, found.own = only.since, expiry_ms, only.own or heads[0].name == EXPIRY
         return found
-    claims = [_claim_of(cell, heads) for cell in heads]
+    claims = [_claim_of(element, heads) for element in heads]
     for one in siblings:
         own = own_expiry_ms(one.kind, one.expiry_ms) >= 0
         claims.append(_Claim(one.time, one.time, one.expiry_ms, own, own, True))
@@ -160,32 +163,32 @@ def claimed(siblings: list[Sibling], heads: Cells, values: Cells, now_ms: int) -
     since = found.since
     if siblings:
         found.siblings = [one for one in siblings if one.time >= since]
-    if any_ended or any(isinstance(cell.value, Lifetime) and cell.value.keeps_expired for cell in heads):
-        found.expired = tuple([cell for cell in values if cell.time < since])
-        found.cells = without_expired(values, since)
+    if any_ended or any(isinstance(element.value, Expiry) and element.value.keeps_expired for element in heads):
+        found.expired = tuple([element for element in values if element.time < since])
+        found.elements = without_expired(values, since)
     return found
 
 
-def _undisputed(heads: Cells) -> Lifetime | None:
+def _undisputed(heads: Elements) -> Expiry | None:
     """The claim of a usual collection: the only one, or that of a command on the same generation."""
     last = heads[-1].value if heads else None
-    if not isinstance(last, Lifetime) or last.keeps_expired:
+    if not isinstance(last, Expiry) or last.keeps_expired:
         return None
     if len(heads) == 1:
         return last
     first = heads[0].value
-    if len(heads) > 2 or heads[0].name == EXPIRY or heads[1].name != EXPIRY or not isinstance(first, Lifetime):
+    if len(heads) > 2 or heads[0].name == EXPIRY or heads[1].name != EXPIRY or not isinstance(first, Expiry):
         return None
     return last if last.own and first.since == last.since and not first.keeps_expired else None
 
 
-def _claim_of(cell: Cell, heads: Cells) -> _Claim:
-    value = cell.value
-    if isinstance(value, Lifetime):
-        return _Claim(value.since, cell.time, value.expiry_ms, value.own, cell.name == EXPIRY, False)
+def _claim_of(element: Element, heads: Elements) -> _Claim:
+    value = element.value
+    if isinstance(value, Expiry):
+        return _Claim(value.since, element.time, value.expiry_ms, value.own, element.name == EXPIRY, False)
     if isinstance(value, int):
-        return _Claim(0, cell.time, abs(value), value >= 0, value >= 0, False)
-    return _Claim(0, cell.time, shared_lifetime(heads)[0], False, False, False)
+        return _Claim(0, element.time, abs(value), value >= 0, value >= 0, False)
+    return _Claim(0, element.time, shared_lifetime(heads)[0], False, False, False)
 
 
 def _decide(claims: list[_Claim]) -> tuple[int, bool, int]:
@@ -213,14 +216,14 @@ def _decide(claims: list[_Claim]) -> tuple[int, bool, int]:
     return expiry_ms, own, end
 
 
-def _without_generations(record: Record, now_ms: int) -> Generation:
-    """A record in the form of `compat.cells` has one lifetime for all cells, and one for each string."""
-    found = Generation(live_siblings(record, now_ms), value_cells(record.cells))
-    expiry_ms, own = shared_lifetime(record.cells)
-    if not own and counts_on_permanent_string(found.siblings, found.cells):
+def _without_generations(record: Record, now_ms: int) -> KeyEpoch:
+    """A record in the form of `compat.elements` has one lifetime for all elements, and one for each string."""
+    found = KeyEpoch(live_siblings(record, now_ms), value_elements(record.elements))
+    expiry_ms, own = shared_lifetime(record.elements)
+    if not own and counts_on_permanent_string(found.siblings, found.elements):
         expiry_ms, own = 0, own_expiry_ms(found.siblings[-1].kind, 0) == 0
     if 0 < expiry_ms <= now_ms:
-        found.expired, found.cells = found.cells, ()
+        found.expired, found.elements = found.elements, ()
     else:
         found.expiry_ms, found.own = expiry_ms, own
     return found

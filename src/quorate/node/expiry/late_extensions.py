@@ -14,9 +14,9 @@ from typing import Final
 from quorate.base.errors import CallerError
 from quorate.base.limits import EXPIRED_SKETCHES_MAX, EXPIRED_STRINGS_BYTES_MAX, EXPIRED_STRINGS_MAX, EXPIRED_SUMS_MAX
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import TOMBSTONE, Cell, Cells, Record, Sibling
+from quorate.dynamo.versions.record_types import TOMBSTONE, Element, Elements, Record, Sibling
 from quorate.dynamo.versions.write_rules import NOTICED_WITHIN_MS, SUPERSEDED_KEPT_MS, Rules
-from quorate.node.crdt.elements import COUNTER, HYPERLOGLOG, cells_of_type, has_names
+from quorate.node.crdt.elements import COUNTER, HYPERLOGLOG, elements_of_type, has_names
 
 BOUNDARIES_MAX: Final = 16
 """Of recent generations. They are spread over `Rules.under_way_ms`, and generations go with their boundary."""
@@ -60,8 +60,8 @@ def _may_live_elsewhere(record: Record, now_ms: int, rules: Rules, periods: Peri
     for one in record.siblings:
         if _has_expired(one, now_ms):
             held_until = times[bisect_left(times, one.expiry_ms << LOGICAL_BITS, hi=len(times) - 1)]
-            # Writes of cells renew a bucket's `ttl` without changing the string.
-            ended_ms = held_until >> LOGICAL_BITS if has_names(record.cells) else one.expiry_ms
+            # Writes of elements renew a bucket's `ttl` without changing the string.
+            ended_ms = held_until >> LOGICAL_BITS if has_names(record.elements) else one.expiry_ms
             is_recent = rules.has_other_regions and now_ms < ended_ms + SUPERSEDED_KEPT_MS
             if is_recent or _overlaps(one.time, held_until, periods):
                 found.append(one)
@@ -70,7 +70,7 @@ def _may_live_elsewhere(record: Record, now_ms: int, rules: Rules, periods: Peri
 
 def spared_strings(record: Record, now_ms: int, rules: Rules) -> list[Sibling]:
     """The expired strings that stay as siblings of an edit, or of a write with the context of a read."""
-    if rules.last_write_wins or not (rules.apart_since_ms or rules.has_other_regions) or has_names(record.cells):
+    if rules.last_write_wins or not (rules.apart_since_ms or rules.has_other_regions) or has_names(record.elements):
         return []
     if not any(_has_expired(one, now_ms) for one in record.siblings):
         return []
@@ -95,9 +95,9 @@ def _share_of_room(expired: list[Sibling], new_bytes: int) -> float:
     return max(len(expired) / EXPIRED_STRINGS_MAX, size_bytes / EXPIRED_STRINGS_BYTES_MAX)
 
 
-def require_room_for_cells(expired: Cells) -> None:
+def require_room_for_elements(expired: Elements) -> None:
     """Members go into pages, so the limits of a collection apply to them. Raises `CallerError`."""
-    sums, sketches = cells_of_type(expired, COUNTER), cells_of_type(expired, HYPERLOGLOG)
+    sums, sketches = elements_of_type(expired, COUNTER), elements_of_type(expired, HYPERLOGLOG)
     if len(sums) > EXPIRED_SUMS_MAX or len(sketches) > EXPIRED_SKETCHES_MAX:
         raise CallerError(_NO_ROOM)
 
@@ -113,7 +113,7 @@ def first_gap(boundaries: list[int], rules: Rules) -> tuple[int, int]:
     return gap
 
 
-def thinned(boundaries: list[Cell]) -> list[Cell]:
+def thinned(boundaries: list[Element]) -> list[Element]:
     """Without a boundary, two generations stay or go together. The shortest are joined first, and never recent ones."""
     kept = list(boundaries)
     while len(kept) > ALL_BOUNDARIES_MAX:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from quorate.net.messages import PeerRequest
-from quorate.node.store import LifetimeRequest
+from quorate.node.store import ExpiryRequest
 
 
-class ForwardLifetime(PeerRequest, frozen=True, tag=223):
+class ForwardExpiry(PeerRequest, frozen=True, tag=223):
     """From a region that does not store the key. A `GetResult` has the values as they were."""
 
-    request: LifetimeRequest
+    request: ExpiryRequest

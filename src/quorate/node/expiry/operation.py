@@ -1,13 +1,13 @@
 """One change of a key's lifetime: read what R replicas hold, change when it expires, write it to W of them.
 
-Three parts that exist already: a get, `change_lifetime` of the records' algebra, and the sending of a record. Since no
+Three parts that exist already: a get, `change_expiry` of the records' algebra, and the sending of a record. Since no
 version is made, what a client puts between the read and the write stands afterwards on every replica, whichever of the
 two arrives first.
 
 Any node in a region of the key does this itself, because it needs no actor. One that is no replica keeps no copy. The
 node holds a turn (`node.leases.lease_table`), so a move of the key copies the new lifetime, or is over.
 
-A key with cells gets its lifetime in an event at its coordinator, and may hold another value by then. The reply
+A key with elements gets its lifetime in an event at its coordinator, and may hold another value by then. The reply
 therefore comes from that event, not from the read.
 
 Rejected: putting the value again with another expiry, which overwrites what was put meanwhile; a change that each
@@ -29,39 +29,37 @@ from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.quorum.put_plan import plan_record
 from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.dynamo.versions.dotted_version_vectors import change_lifetime, context_of
+from quorate.dynamo.versions.dotted_version_vectors import change_expiry, context_of
 from quorate.dynamo.versions.last_write_wins import unbeaten
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import NO_PREVIOUS
-from quorate.node.crdt.changes import GET_AND_EXPIRE, IF_KEY_PRESENT, SWAP_LIFETIME, Change
+from quorate.node.crdt.changes import GET_AND_EXPIRE, IF_KEY_PRESENT, SWAP_EXPIRY, Change
 from quorate.node.crdt.elements import EXPIRY, has_names
-from quorate.node.expiry.forward import LifetimeForward
+from quorate.node.expiry.forward import ExpiryForward
 from quorate.node.leases.lease_table import LIFETIME
 from quorate.node.leases.leases import OVERTAKEN, Turn
-from quorate.node.store import LifetimeRequest, LifetimeResult
+from quorate.node.store import ExpiryRequest, ExpiryResult
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator
 
-LifetimeReply = Callable[[LifetimeResult | Failure], None]
+ExpiryReply = Callable[[ExpiryResult | Failure], None]
 
 TOO_LATE: Final = "the ring changed while the lifetime was being changed, and no time was left to begin again"
 
 
-class LifetimeOperation:
+class ExpiryOperation:
     """A change in flight. The read and the write in it are requests of their own, with what is left of the time."""
 
     __slots__ = ("_coordinator", "_ends_ms", "_on_result", "_request", "_result", "_turn")
 
-    def __init__(
-        self, coordinator: Coordinator, request: LifetimeRequest, timeout_ms: int, reply: LifetimeReply
-    ) -> None:
+    def __init__(self, coordinator: Coordinator, request: ExpiryRequest, timeout_ms: int, reply: ExpiryReply) -> None:
         self._coordinator = coordinator
         self._request = request
         self._ends_ms = coordinator.ports.clock.monotonic_ms() + timeout_ms
         self._on_result = reply
         self._turn: Turn | None = None
-        self._result = LifetimeResult([])
+        self._result = ExpiryResult([])
 
     def start(self) -> None:
         coordinator, request = self._coordinator, self._request
@@ -70,13 +68,13 @@ class LifetimeOperation:
         key = storage_key(partition, request.bucket, request.key)
         self._release()
         if coordinator.view.is_retired(key):
-            coordinator.change_lifetime(replace(request, timeout_ms=self._left_ms()), self._reply)
+            coordinator.change_expiry(replace(request, timeout_ms=self._left_ms()), self._reply)
             return
         if coordinator.view.is_near(placement.replicas[0]):
             self._turn = Turn(coordinator, key, LIFETIME)
             self._turn.take(self._left_ms(), lambda: self._read(key))
         else:
-            LifetimeForward(coordinator, request, placement.replicas, self._reply).start(self._left_ms())
+            ExpiryForward(coordinator, request, placement.replicas, self._reply).start(self._left_ms())
 
     def _read(self, key: bytes) -> None:
         coordinator, turn = self._coordinator, self._turn
@@ -86,7 +84,7 @@ class LifetimeOperation:
         bucket = coordinator.view.bucket_of(key)
         if bucket.serialised or coordinator.view.is_retired(key):  # Since it began to wait.
             self._release()
-            coordinator.change_lifetime(replace(self._request, timeout_ms=self._left_ms()), self._on_result)
+            coordinator.change_expiry(replace(self._request, timeout_ms=self._left_ms()), self._on_result)
             return
         placement = bucket.placement_of(key)
         # A node without a replica only knows what it keeps for others.
@@ -105,10 +103,10 @@ class LifetimeOperation:
             self._reply(result)
             return
         if not result.found:
-            self._reply(LifetimeResult([]))
+            self._reply(ExpiryResult([]))
             return
         if self._request.strings_only and result.collection is not None:
-            self._reply(LifetimeResult([], result.collection))
+            self._reply(ExpiryResult([], result.collection))
             return
         only_fallbacks = all(one in get.unknowing for one in get.answers)
         if self._request.expiry_ms and only_fallbacks:
@@ -122,33 +120,33 @@ class LifetimeOperation:
                 self._reply(coordinator.load.put_failed(Failure("unavailable", TOO_LATE)))
             return
         record = decode_record(get.merged)
-        self._result = LifetimeResult(result.siblings, result.collection)
-        if has_names(record.cells):
-            self._change_cells()
+        self._result = ExpiryResult(result.siblings, result.collection)
+        if has_names(record.elements):
+            self._change_elements()
         else:
             self._change_strings(get.key, bucket, placement, record)
 
     def _change_strings(self, key: bytes, bucket: BucketView, placement: Placement, record: Record) -> None:
         now_ms = self._coordinator.ports.clock.wall_ms()
-        changed = change_lifetime(record, self._request.expiry_ms, now_ms, bucket.ttl_ms > 0)
+        changed = change_expiry(record, self._request.expiry_ms, now_ms, bucket.ttl_ms > 0)
         if changed is record:
             self._reply(self._result)
             return
         put_result = PutResult(context_of(changed), len(unbeaten(changed.siblings)))
         self._write(bucket, placement, key, encode_record(changed), put_result)
 
-    def _change_cells(self) -> None:
-        """A key with cells gets its lifetime in one event."""
+    def _change_elements(self) -> None:
+        """A key with elements gets its lifetime in one event."""
         request = self._request
         self._release()  # The key's coordinator takes a turn of its own for this write.
-        action = GET_AND_EXPIRE if request.strings_only else SWAP_LIFETIME
+        action = GET_AND_EXPIRE if request.strings_only else SWAP_EXPIRY
         change = Change(action, EXPIRY, request.expiry_ms, IF_KEY_PRESENT)
 
         def on_changed(result: PutResult | Failure) -> None:
             if isinstance(result, Failure):
                 self._reply(result)
             elif result.outcomes == (None,):  # The key is gone by now.
-                self._reply(LifetimeResult([]))
+                self._reply(ExpiryResult([]))
             else:
                 self._reply(_as_found(self._result, result))
 
@@ -159,8 +157,8 @@ class LifetimeOperation:
         coordinator = self._coordinator
         kept = (
             placement.stores
-            and not coordinator.fence.reason
-            and int.from_bytes(key[:2], "big") not in coordinator.filling.held_back
+            and not coordinator.read_only_mode.reason
+            and int.from_bytes(key[:2], "big") not in coordinator.bootstrap.held_back
         )
         strict = bucket.is_strict(placement)
         plan = plan_record(coordinator.peers, placement, strict, kept)
@@ -200,7 +198,7 @@ class LifetimeOperation:
         else:
             self._turn.end(self._left_ms(), lambda lasted: self._reply(self._result if lasted else OVERTAKEN))
 
-    def _reply(self, result: LifetimeResult | Failure) -> None:
+    def _reply(self, result: ExpiryResult | Failure) -> None:
         self._release()
         self._on_result(result)
 
@@ -212,15 +210,15 @@ class LifetimeOperation:
         return max(1, int(self._ends_ms - self._coordinator.ports.clock.monotonic_ms()))
 
 
-def _as_found(read: LifetimeResult, written: PutResult) -> LifetimeResult:
+def _as_found(read: ExpiryResult, written: PutResult) -> ExpiryResult:
     """`read`, with the value or the lifetime that the write has found."""
     if written.before is not None:  # The bucket has got `conflicts=none` since the read.
-        return LifetimeResult(written.before.siblings, written.before.collection)
+        return ExpiryResult(written.before.siblings, written.before.collection)
     (found,) = written.outcomes
     if isinstance(found, bytes):
-        return LifetimeResult([*read.siblings[:-1], replace(read.siblings[-1], value=found)])
+        return ExpiryResult([*read.siblings[:-1], replace(read.siblings[-1], value=found)])
     collection = None if read.collection is None else replace(read.collection, expiry_ms=found)
-    return LifetimeResult([replace(one, expiry_ms=found) for one in read.siblings], collection)
+    return ExpiryResult([replace(one, expiry_ms=found) for one in read.siblings], collection)
 
 
 def _written(operation: PutOperation, written: bool) -> None:

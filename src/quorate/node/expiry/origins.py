@@ -1,9 +1,10 @@
 """How a change of a lifetime reaches the values that were written to keep that lifetime.
 
 APPEND and SET with KEEPTTL replace a value, and a concurrent EXPIRE changes only the value that it has read. A merge
-would drop the change together with that value. So the new value names its *origin*: the put, or the generation of cells
-(`node.expiry.key_epochs`), that the lifetime began with. It also continues the count of changes in its `kind`. A merge
-then gives it the latest lifetime that either record has for its origin (`node.expiry.kept_expiry` makes such values).
+would drop the change together with that value. So the new value names its *origin*: the put, or the generation of
+elements (`node.expiry.key_epochs`), that the lifetime began with. It also continues the count of changes in its `kind`.
+A merge then gives it the latest lifetime that either record has for its origin (`node.expiry.kept_expiry` makes such
+values).
 
 A value that was written after a lifetime had ended does not get it, just as a write survives a concurrent delete.
 
@@ -14,7 +15,7 @@ changes of the values before it, whatever their counts.
 
 Replicas converge, because a merge only raises a stamp, and with the same stamp only raises the lifetime (`_rank`).
 
-Rejected: a cell for the lifetime of every string (each get would pay for it); changing lifetimes at the key's
+Rejected: an element for the lifetime of every string (each get would pay for it); changing lifetimes at the key's
 coordinator (it does not help across a partition); the dropped count in the value that replaces it (each put would pay
 for it); a count above all that could have been dropped (it would beat a longer lifetime that is concurrent).
 """
@@ -30,23 +31,23 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import (
     BLIND,
     BY_BUCKET,
+    EXPIRY_CHANGED,
     KIND_MAX,
-    LIFETIME_CHANGED,
     TOMBSTONE,
     Dot,
-    Lifetime,
+    Expiry,
     Record,
     Sibling,
 )
 from quorate.dynamo.versions.version_vectors import descends, end_of_block
-from quorate.node.crdt.elements import EXPIRY, cells_of, latest_time, lifetime_cells
+from quorate.node.crdt.elements import EXPIRY, elements_of, latest_time, lifetime_elements
 
 Origin = tuple[int, ...]
-"""The actor and the last counter of a put, or 0 and the HLC time at which a generation of cells began."""
+"""The actor and the last counter of a put, or 0 and the HLC time at which a generation of elements began."""
 
-_CHANGES_MAX: Final = KIND_MAX // LIFETIME_CHANGED - 1
+_CHANGES_MAX: Final = KIND_MAX // EXPIRY_CHANGED - 1
 _PER_MS: Final = 1_024
-"""Cells do not count the changes of their lifetime, so the time of a change serves as its count, in these units."""
+"""Elements do not count the changes of their lifetime, so the time of a change serves as its count, in these units."""
 _NEVER_MS: Final = 1 << 43
 """Stands for no expiry in a count. Later expiries count as the millisecond before."""
 
@@ -110,16 +111,16 @@ def next_change(origin: Origin, changes: int, now_ms: int, expiry_ms: int) -> in
 
 def versions_in(record: Record) -> Iterator[Version]:
     yield from (_version_of(one) for one in record.siblings if one.kind != TOMBSTONE)
-    for cell in cells_of(record.cells, EXPIRY):
-        if isinstance(lifetime := cell.value, Lifetime):
-            time_ms, logical = divmod(cell.time, 1 << LOGICAL_BITS)
+    for element in elements_of(record.elements, EXPIRY):
+        if isinstance(lifetime := element.value, Expiry):
+            time_ms, logical = divmod(element.time, 1 << LOGICAL_BITS)
             changes = min(time_ms * _PER_MS + min(logical, _PER_MS - 1), _CHANGES_MAX)
             since = lifetime.since
-            yield Version((0, since), changes, True, lifetime.expiry_ms, since >> LOGICAL_BITS, cell.dot)
+            yield Version((0, since), changes, True, lifetime.expiry_ms, since >> LOGICAL_BITS, element.dot)
 
 
 def _version_of(value: Sibling) -> Version:
-    changes, flags = divmod(value.kind, LIFETIME_CHANGED)
+    changes, flags = divmod(value.kind, EXPIRY_CHANGED)
     changes = min(changes, _CHANGES_MAX)
     own, written_ms = flags < BY_BUCKET, value.time >> LOGICAL_BITS
     return Version(origin_of(value), changes, own, value.expiry_ms, written_ms, value.dot, stamp_of(value))
@@ -145,7 +146,7 @@ def _with_latest(value: Sibling, versions: list[Version], left: Record, right: R
         value = replace(value, deleted=(*present.origin, *stamp))
     if latest is present:
         return value
-    return replace(value, kind=latest.changes * LIFETIME_CHANGED + (value.kind & BLIND), expiry_ms=latest.expiry_ms)
+    return replace(value, kind=latest.changes * EXPIRY_CHANGED + (value.kind & BLIND), expiry_ms=latest.expiry_ms)
 
 
 def _has_replaced(record: Record, origin: Origin, other: Record) -> bool:
@@ -155,9 +156,12 @@ def _has_replaced(record: Record, origin: Origin, other: Record) -> bool:
     actor, began = origin[0], origin[-1]
     if actor:
         return end_of_block(record.clock.get(actor, 0)) >= began
-    if any(isinstance(cell.value, Lifetime) and cell.value.since == began for cell in lifetime_cells(record.cells)):
+    if any(
+        isinstance(element.value, Expiry) and element.value.since == began
+        for element in lifetime_elements(record.elements)
+    ):
         return False
-    return max([latest_time(record.cells), *[one.time for one in record.siblings]]) > began
+    return max([latest_time(record.elements), *[one.time for one in record.siblings]]) > began
 
 
 def _applies(version: Version, to: Version) -> bool:

@@ -2,8 +2,8 @@
 prolonged. A write with the reader's context must not replace them.
 
 For plain strings, the context names their actors (`Context.unread`), and the write lowers its clock below them, as for
-any unseen sibling. That does not work for cells, because their actors have also written the cells that live. So the
-context says when the generation that was read began (`Context.since`). The write keeps everything older, behind a
+any unseen sibling. That does not work for elements, because their actors have also written the elements that live. So
+the context says when the generation that was read began (`Context.since`). The write keeps everything older, behind a
 boundary.
 """
 
@@ -17,25 +17,25 @@ from quorate.dynamo.versions.dotted_version_vectors import context_of, with_show
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import (
     TOMBSTONE,
-    Cell,
-    Cells,
     Context,
     Dot,
-    Lifetime,
+    Element,
+    Elements,
+    Expiry,
     Record,
     Sibling,
     VersionVector,
 )
 from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
 from quorate.dynamo.versions.write_rules import Rules
-from quorate.node.crdt.elements import EXPIRY, LATEST, cells_of, has_names, lifetime_cells, value_cells
+from quorate.node.crdt.elements import EXPIRY, LATEST, elements_of, has_names, lifetime_elements, value_elements
 from quorate.node.crdt.merge import place_of
 from quorate.node.crdt.sums import totals_in
-from quorate.node.expiry.key_epochs import boundary_at, generation_of, is_boundary
+from quorate.node.expiry.key_epochs import boundary_at, is_boundary, key_epoch_of
 from quorate.node.expiry.late_extensions import (
     BOUNDARIES_MAX,
     first_gap,
-    require_room_for_cells,
+    require_room_for_elements,
     spared_strings,
     thinned,
     with_room,
@@ -46,7 +46,7 @@ from quorate.node.store import put_context
 
 def context_without_unread(context: Context, record: Record, now_ms: int, rules: Rules) -> Context:
     """`context` is that of a read of `record` at `now_ms`."""
-    if not has_names(record.cells):
+    if not has_names(record.elements):
         unread = spared_strings(record, now_ms, rules)
         if not unread:
             return context
@@ -54,16 +54,16 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
         context, end = _showing(context, read), max([one.time for one in unread]) + 1
         is_last = all(one.counter == record.clock[one.actor] for one in unread)
         if not is_last and all(one.time >= end or one.kind == TOMBSTONE for one in read):
-            return replace(context, time=max(context.time, end), since=end)  # Its actor has changed cells since.
+            return replace(context, time=max(context.time, end), since=end)  # Its actor has changed elements since.
         return replace(context, unread=tuple([one.actor for one in unread]))
-    found = generation_of(record, now_ms)
+    found = key_epoch_of(record, now_ms)
     since, unread = found.since, strings_before(record, found.since)
     if not rules.apart_since_ms and now_ms >= (since >> LOGICAL_BITS) + rules.under_way_ms:
         return context
     if not (found.expired or unread or (is_paged(record) and hidden_before(record, now_ms))):
         return context
     hidden = set(found.expired)
-    marks = totals_in(tuple([cell for cell in record.cells if cell not in hidden]))
+    marks = totals_in(tuple([element for element in record.elements if element not in hidden]))
     context = _showing(context, without_strings(record, unread).siblings)
     return replace(context, time=max(context.time, since), marks=marks, since=since)
 
@@ -99,7 +99,7 @@ def context_after_put(record: Record, seen: VersionVector, own: Sibling | None, 
 
 
 def without_strings(record: Record, strings: list[Sibling]) -> Record:
-    return Record(record.clock, [one for one in record.siblings if one not in strings], record.cells)
+    return Record(record.clock, [one for one in record.siblings if one not in strings], record.elements)
 
 
 def clock_before(siblings: list[Sibling], clock: VersionVector) -> VersionVector:
@@ -110,39 +110,55 @@ def clock_before(siblings: list[Sibling], clock: VersionVector) -> VersionVector
     return {actor: counter for actor, counter in lowered.items() if counter}
 
 
-def _generations_kept(record: Record, expired: list[Cell], now_ms: int, rules: Rules) -> list[Cell]:
+def _generations_kept(record: Record, expired: list[Element], now_ms: int, rules: Rules) -> list[Element]:
     """The generations among `expired` that stay, with the boundaries between them. Raises `CallerError`.
 
-    Writes of cells drop generations only when they find the key expired, which they never do after a put.
+    Writes of elements drop generations only when they find the key expired, which they never do after a put.
     """
-    times = sorted([cell.time for cell in expired])
-    after = {bisect_left(times, cell.time): cell for cell in lifetime_cells(record.cells) if is_boundary(cell)}
+    times = sorted([element.time for element in expired])
+    after = {
+        bisect_left(times, element.time): element
+        for element in lifetime_elements(record.elements)
+        if is_boundary(element)
+    }
     boundaries = [after[count] for count in sorted(after) if count]
     if len(boundaries) <= 2 * BOUNDARIES_MAX:
         return boundaries + expired
     old_before = (now_ms - rules.under_way_ms) << LOGICAL_BITS
-    begin, end = first_gap([cell.time for cell in boundaries if cell.time < old_before], rules)
-    kept = [cell for cell in expired if not begin <= cell.time < end]
-    require_room_for_cells(tuple(kept))
-    return thinned([cell for cell in boundaries if not begin <= cell.time < end]) + kept
+    begin, end = first_gap([element.time for element in boundaries if element.time < old_before], rules)
+    kept = [element for element in expired if not begin <= element.time < end]
+    require_room_for_elements(tuple(kept))
+    return thinned([element for element in boundaries if not begin <= element.time < end]) + kept
 
 
-def _claims_from(cell: Cell, since: int) -> bool:
-    return isinstance(cell.value, Lifetime) and cell.value.since >= since
+def _claims_from(element: Element, since: int) -> bool:
+    return isinstance(element.value, Expiry) and element.value.since >= since
 
 
 def with_unread(
     new: Record, old: Record, since: int, strings: list[Sibling], dot: Dot, now_ms: int, rules: Rules
 ) -> Record:
-    """The record `new` of the put `dot`, with the `strings` of `old` and its cells from before `since`."""
-    expired = [cell for cell in value_cells(old.cells) if cell.time < since]
-    standing = set(new.cells)
-    cells: Cells = tuple([cell for cell in _generations_kept(old, expired, now_ms, rules) if cell not in standing])
+    """The record `new` of the put `dot`, with the `strings` of `old` and its elements from before `since`."""
+    expired = [element for element in value_elements(old.elements) if element.time < since]
+    standing = set(new.elements)
+    elements: Elements = tuple(
+        [element for element in _generations_kept(old, expired, now_ms, rules) if element not in standing]
+    )
     if expired or strings:
         # A writer that has not heard of the lifetime must not bring those values back.
-        cells += tuple([cell for cell in cells_of(old.cells, EXPIRY) if cell.time < since and cell not in standing])
-        # Beside any cells, even expired ones, the replaced generation's lifetime would apply to the new value.
-        others = new.cells if has_names(new.cells) else [cell for cell in new.cells if not _claims_from(cell, since)]
-        cells = tuple(sorted((Cell(LATEST, *dot, since, boundary_at(since)), *cells, *others), key=place_of))
+        elements += tuple(
+            [
+                element
+                for element in elements_of(old.elements, EXPIRY)
+                if element.time < since and element not in standing
+            ]
+        )
+        # Beside any elements, even expired ones, the replaced generation's lifetime would apply to the new value.
+        others = (
+            new.elements
+            if has_names(new.elements)
+            else [element for element in new.elements if not _claims_from(element, since)]
+        )
+        elements = tuple(sorted((Element(LATEST, *dot, since, boundary_at(since)), *elements, *others), key=place_of))
     siblings = sorted(new.siblings + [one for one in strings if one not in new.siblings], key=lambda one: one.dot)
-    return Record(new.clock, siblings, cells or new.cells)
+    return Record(new.clock, siblings, elements or new.elements)

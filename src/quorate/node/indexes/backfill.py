@@ -85,7 +85,7 @@ class Backfill:
         """Wait for admission. False if this node must not write."""
         await admission(self._ports, self._coordinator.load.background, max(1, records // RECORDS_PER_OPERATION))
         await pause(self._ports, 0)
-        return not self._stopped and not self._coordinator.fence.reason
+        return not self._stopped and not self._coordinator.read_only_mode.reason
 
     def _advance(self, build: Build) -> None:
         batch: list[WriteOperation] = []

@@ -16,18 +16,18 @@ def complete(
     coordinator: Coordinator, replica: Replica, build: Build, stored: bytes, asked: Iterable[int]
 ) -> list[int]:
     """Those of the partitions for which this replica has all records of a stored bucket, and has indexed them."""
-    bucket, filling = coordinator.view.bucket(stored), coordinator.filling
+    bucket, bootstrap = coordinator.view.bucket(stored), coordinator.bootstrap
     placements, done = bucket.placements, build.partitions_done(coordinator.view.ring.partitions)
 
     def may_lack(partition: int) -> bool:
-        return filling.may_lack_keys(partition, bucket.scheme) or replica.abstains(partition, stored)
+        return bootstrap.may_lack_keys(partition, bucket.scheme) or replica.abstains(partition, stored)
 
     found = [partition for partition in asked if partition < done and placements[partition].stores]
     # The answer is the same for all partitions that are not being filled, and asking for each would cost the most.
-    filled = next((partition for partition in found if partition not in filling.partitions), None)
+    filled = next((partition for partition in found if partition not in bootstrap.partitions), None)
     if filled is not None and may_lack(filled):
         return []
-    lacking = set(filter(may_lack, filling.partitions))
+    lacking = set(filter(may_lack, bootstrap.partitions))
     for partition, name, _ in map(split_storage_key, coordinator.storage.trees.damaged_keys()):
         if name == stored and placements[partition].others:
             lacking.add(partition)

@@ -1,6 +1,6 @@
 """Which indexes a bucket has. The declarations are part of the ring, and each replica derives the entries itself.
 
-Like its properties, a bucket's indexes belong to its name. They cover every bucket generation, so a load or a rollback
+Like its properties, a bucket's indexes belong to its name. They cover every bucket epoch, so a load or a rollback
 needs no backfill.
 """
 

@@ -49,7 +49,7 @@ class FeedEntry(msgspec.Struct, frozen=True, array_like=True):
 
 class Cursor(msgspec.Struct, frozen=True, array_like=True):
     feed: Hash
-    bucket_generation: Count
+    bucket_epoch: Count
     complete_ms: Count
     """The reader has had all changes up to this Unix time, or began then."""
     positions: Annotated[dict[Number, Position], msgspec.Meta(max_length=2 * MEMBERS_MAX)]
@@ -97,7 +97,7 @@ def advanced(cursor: Cursor, lists: dict[int, FeedList], read: set[bytes], now_m
         positions[member] = listed.end if unread is None else Position(listed.end.run, unread.number - 1)
         if unread is not None or listed.more:
             complete_ms, more = min(complete_ms, (unread or listed.entries[-1]).time_ms), True
-    return Cursor(cursor.feed, cursor.bucket_generation, max(cursor.complete_ms, complete_ms), positions), more
+    return Cursor(cursor.feed, cursor.bucket_epoch, max(cursor.complete_ms, complete_ms), positions), more
 
 
 class Repeats:

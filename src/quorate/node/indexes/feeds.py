@@ -65,7 +65,7 @@ class Feeds:
         others = [member for member in self._view.other_numbers if peers.usable(member)]
         timeout_ms = (request.timeout_ms or self._ports.options.request_timeout_ms) / 2
         gather = GatherOperation(peers, timeout_ms + peers.patience_ms(others), done)
-        stored = self._view.bucket_generations.live(request.bucket)
+        stored = self._view.bucket_epochs.live(request.bucket)
 
         def question(member: int) -> FeedAsk:
             return FeedAsk(gather.id, stored, cursor.feed, cursor.positions.get(member, Position()), request.limit)
@@ -80,7 +80,7 @@ class Feeds:
     def _answer(self, question: FeedAsk) -> FeedReply:
         coordinator, feed = self._coordinator, self._entries.builds.get(question.feed)
         coordinator.storage.commits.flush()
-        if not isinstance(feed, Feed) or not self._view.serves or coordinator.fence.broken:
+        if not isinstance(feed, Feed) or not self._view.serves or coordinator.read_only_mode.broken:
             return FeedReply(question.id, Status.NOT_READY)
         try:
             listed = feed.listed(question.bucket, question.after, question.limit)
@@ -122,7 +122,7 @@ class Feeds:
 
     def _may_write(self, feed: Feed) -> bool:
         is_declared = self._entries.builds.get(feed.index.id) is feed
-        return is_declared and not self._stopped and not self._coordinator.fence.reason
+        return is_declared and not self._stopped and not self._coordinator.read_only_mode.reason
 
     def _fire(self, feed: Feed) -> int:
         """Look again at some keys whose timers are due. Returns how many. Raises `StorageError`."""

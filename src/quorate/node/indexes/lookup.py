@@ -24,7 +24,7 @@ from quorate.node.indexes.coverage import complete, uncovered
 from quorate.node.indexes.entries import IndexEntries
 from quorate.node.indexes.messages import IndexAsk, IndexReply
 from quorate.node.indexes.queries import EntriesPage, EntriesRequest, merged
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.messages import Message
 
 ATTEMPTS_MAX: Final = 3
@@ -37,7 +37,7 @@ BUILDING: Final = "the index is still being built; `quorate index list` shows it
 class Lookup:
     """Both sides of it, on one node."""
 
-    def __init__(self, coordinator: Coordinator, replica: Replica, rings: RingKeeper, entries: IndexEntries) -> None:
+    def __init__(self, coordinator: Coordinator, replica: Replica, rings: CurrentRing, entries: IndexEntries) -> None:
         self._coordinator = coordinator
         self._ports = coordinator.ports
         self._view = coordinator.view
@@ -82,7 +82,7 @@ class Lookup:
             usable = [member for member in replicas if member not in doubtful] if doubtful else replicas
             for member in usable if len(usable) >= bucket.r else replicas:
                 asked.setdefault(member, []).append(partition)
-        stored = view.bucket_generations.live(request.bucket)
+        stored = view.bucket_epochs.live(request.bucket)
 
         def start(resume: Callable[[Answers], None]) -> None:
             gather = GatherOperation(peers, timeout_ms + peers.patience_ms(list(asked)), resume)
@@ -111,7 +111,7 @@ class Lookup:
 
     def _answer(self, question: IndexAsk) -> IndexReply:
         build, count = self._entries.builds.get(question.index), self._view.ring.partitions
-        if build is None or not self._view.serves or self._coordinator.fence.broken:
+        if build is None or not self._view.serves or self._coordinator.read_only_mode.broken:
             return IndexReply(question.id, Status.NOT_READY)
         try:
             self._coordinator.storage.commits.flush()  # It may move the backfill back.

@@ -22,7 +22,7 @@ from quorate.node.indexes.feeds import Feeds
 from quorate.node.indexes.lookup import Lookup
 from quorate.node.indexes.messages import IndexProgressAsk, IndexProgressReply
 from quorate.node.indexes.queries import EntriesPage, EntriesRequest, IndexDocument, IndexesDocument
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority
 
@@ -38,7 +38,7 @@ class IndexService:
         self,
         coordinator: Coordinator,
         replica: Replica,
-        rings: RingKeeper,
+        rings: CurrentRing,
         decisions: RingDecisions,
         on_disk_failed: Callable[[StorageError], None],
     ) -> None:

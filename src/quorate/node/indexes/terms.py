@@ -17,7 +17,7 @@ import msgspec
 from quorate.base.numbers import number_of
 from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
 from quorate.dynamo.versions.record_types import Pending
-from quorate.node.crdt.elements import HASH, cells_of, cells_of_type, value_of
+from quorate.node.crdt.elements import HASH, elements_of, elements_of_type, value_of
 from quorate.node.indexes import item_keys
 from quorate.node.indexes.declarations import Index
 from quorate.node.indexes.item_keys import PART_END, escaped
@@ -69,7 +69,7 @@ def possible_terms(
     documents = _documents([one for record in records for one in record.siblings if one.kind != TOMBSTONE])
     found = [_of_documents(index, documents) for index in indexes]
     for record in records:
-        if record.cells and cells_of_type(record.cells, HASH):
+        if record.elements and elements_of_type(record.elements, HASH):
             members = _members(record, pages)
             for index, terms in zip(indexes, found, strict=True):
                 terms.update(_of_hash(index, members), _of_assignments(index, record, pages))
@@ -119,21 +119,25 @@ def _members(record: Record, pages: PageSet) -> Members:
     collection = got(record, 0, 0).collection
     if collection is None:
         return Members()
-    return PagedMembers(pages, collection) if collection.is_paged else Members(collection.cells)
+    return PagedMembers(pages, collection) if collection.is_paged else Members(collection.elements)
 
 
 def _of_hash(index: Index, members: Members) -> set[bytes]:
-    cells = () if index.attributes else members.named(HASH + index.field.encode())
-    return _of_texts(index, [value_of(cells)] if cells else [])
+    elements = () if index.attributes else members.named(HASH + index.field.encode())
+    return _of_texts(index, [value_of(elements)] if elements else [])
 
 
 def _of_assignments(index: Index, record: Record, pages: PageSet) -> set[bytes]:
     """Concurrent values of a field that have lost here. One of them may win after a merge with another replica."""
     if index.attributes:
         return set()
-    name, cells = HASH + index.field.encode(), cells_of_type(record.cells, HASH)
-    named = layout.named(pages, cells[0], [name]).get(name, ()) if layout.are_paged(cells) else cells_of(cells, name)
-    return _of_texts(index, [cell.value for cell in named])
+    name, elements = HASH + index.field.encode(), elements_of_type(record.elements, HASH)
+    named = (
+        layout.named(pages, elements[0], [name]).get(name, ())
+        if layout.are_paged(elements)
+        else elements_of(elements, name)
+    )
+    return _of_texts(index, [element.value for element in named])
 
 
 def _of_texts(index: Index, values: Iterable[object]) -> set[bytes]:

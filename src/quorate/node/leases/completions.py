@@ -97,7 +97,7 @@ class Receipts:
         def on_stored(argument: None, durable: bool) -> None:
             reply(ReceiptsReply(number, _OK if durable else _FENCED))
 
-        if coordinator.fence.reason or not coordinator.view.serves:
+        if coordinator.read_only_mode.reason or not coordinator.view.serves:
             reply(ReceiptsReply(number, _FENCED))
         elif isinstance(message, ReceiptsWrite):
             storage.receipts.add(message.key, message.receipts)

@@ -173,7 +173,7 @@ class FirstRegionTurn:
         return True
 
     async def _send(self, side: tuple[int, ...], body: bytes, version: int) -> int:
-        """To the replica that gets all writes from here, because their pages have gone there (`far_copies`)."""
+        """To the replica that gets all writes from here, because their pages have gone there (`cross_region`)."""
         peers = self._coordinator.peers
         for member in sorted(side, key=lambda one: not peers.usable(one)):
             left_ms = self._left_ms()

@@ -1,4 +1,4 @@
-"""The steps around a write that hands out data: notices before it (`takers`), and receipts after it
+"""The steps around a write that hands out data: notices before it (`origin_nodes`), and receipts after it
 (`node.leases.takes`)."""
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ from msgspec.structs import replace
 from quorate.dynamo.versions.record_types import Record
 from quorate.net.waits import run
 from quorate.node.crdt.key_queues import WaitingRequest
-from quorate.node.crdt.writes import CellWrite
+from quorate.node.crdt.writes import ElementWrite
 from quorate.node.leases.completions import Sides
 from quorate.node.leases.lease_table import is_of_move, takes_data
 from quorate.node.leases.leases import OVERTAKEN, Turn, take_sides, turn_sides
 from quorate.node.leases.origin_nodes import Notices
 from quorate.node.leases.taken_spans import Takings, receipt_of
 from quorate.node.leases.takes import Receipt, Take
-from quorate.node.pages.incremental_write import Rehearsal
+from quorate.node.pages.incremental_write import IncrementalWrite
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator
@@ -45,11 +45,15 @@ class Handover:
         self._takings, self._takes, self._vague = None, {}, []
 
     def begin(
-        self, write: CellWrite, record: Record | None, rehearsal: Rehearsal | None, requests: Sequence[WaitingRequest]
+        self,
+        write: ElementWrite,
+        record: Record | None,
+        rehearsal: IncrementalWrite | None,
+        requests: Sequence[WaitingRequest],
     ) -> None:
         """Call it before the requests are applied."""
         self._has_left_out = self.notices.are_for_others(requests)
-        if any(one.request.taker is not None or any(self._needs(one)) for one in requests):
+        if any(one.request.origin_node is not None or any(self._needs(one)) for one in requests):
             self._takings = Takings(write.event, record, rehearsal.spans if rehearsal and write.rehearsed else None)
 
     def allows(self, requests: Sequence[WaitingRequest]) -> bool:
@@ -98,13 +102,13 @@ class Handover:
 
     def _receipt(self, one: WaitingRequest) -> Receipt | None:
         receipt = receipt_of(self._takes[one], one in self._vague) if one in self._takes else None
-        return None if receipt is None else replace(receipt, taker=one.request.taker)
+        return None if receipt is None else replace(receipt, origin_node=one.request.origin_node)
 
     def _needs(self, one: WaitingRequest) -> tuple[bool, bool]:
         """Whether this region and the first region need a receipt of the request."""
         coordinator, changes = self._coordinator, one.request.changes
         is_move = is_of_move(changes)
-        if is_move and one.request.taker is not None:  # `doubts` leaves its own.
+        if is_move and one.request.origin_node is not None:  # `doubts` leaves its own.
             return False, False
         has_turn = self._turn is not None and self._turn.is_held and self._turn.needs_receipts
         here = self._has_left_out or (coordinator.claims.needs_receipts(self._key) if is_move else has_turn)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.base.limits import TAKE_IN_DOUBT_MS_MAX
-from quorate.dynamo.quorum.requests import PutRequest, PutResult, Taker
+from quorate.dynamo.quorum.requests import OriginNode, PutRequest, PutResult
 from quorate.dynamo.ring.transition import StagedRing
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.net.waits import Wait, pause
@@ -63,10 +63,10 @@ class Doubt:
         has_left: HasLeft,
     ) -> None:
         """`since_ms` and `ring`: when the request began."""
-        assert request.taker is not None and notice.take is not None
+        assert request.origin_node is not None and notice.take is not None
         self._coordinator = coordinator
         self._request = request
-        self._taker: Taker = request.taker
+        self._taker: OriginNode = request.origin_node
         self._outcomes = notice.outcomes
         self._since_ms = since_ms
         self._ring = ring
@@ -150,5 +150,5 @@ class Doubt:
         return isinstance(result, PutResult) and bool(result.outcomes[0])
 
     def _put(self, changes: tuple[Change, ...]) -> Wait[PutResult | Failure]:
-        request = PutRequest(self._request.bucket, self._request.key, changes=changes, taker=self._taker)
+        request = PutRequest(self._request.bucket, self._request.key, changes=changes, origin_node=self._taker)
         return Wait(partial(self._coordinator.put, request))

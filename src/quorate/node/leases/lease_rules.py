@@ -1,7 +1,7 @@
 """Which requests of a write depend on its turn (`node.leases.lease_table`), and how they fail without it.
 
-A write of cells (`cell_operation`) serves several requests. It leaves out those that are refused here, and goes on
-with the others:
+A write of elements (`element_operation`) serves several requests. It leaves out those that are refused here, and goes
+on with the others:
 
 - The key is busy, or its replicas are slow: every request that takes a turn is refused.
 - No majority can be reached: pops, GETDEL, moves, and edits that last-write-wins could drop are refused.

@@ -30,7 +30,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.node.crdt.changes import CLAIM_SOURCE, EXCHANGE, PATCH, REMOVE, REMOVE_SEEN, Change, adopts, keeps_lifetime
+from quorate.node.crdt.changes import CLAIM_SOURCE, EXCHANGE, PATCH, REMOVE, REMOVE_SEEN, Change, adopts, keeps_expiry
 from quorate.node.crdt.conditional_writes import is_conditional
 from quorate.node.crdt.elements import EXPIRY, SORTED_SET
 from quorate.node.leases.takes import RECEIPTS_KEPT_MS
@@ -60,7 +60,7 @@ CLAIM_LAPSED: Final = "another command has taken the key's turn, and nothing was
 def takes_turn(changes: tuple[Change, ...]) -> bool:
     """True if these changes edit the old value, take it or a part of it, have a condition, or set its lifetime."""
     first = changes[0]
-    if first.action in (PATCH, EXCHANGE, REMOVE) or keeps_lifetime(changes):
+    if first.action in (PATCH, EXCHANGE, REMOVE) or keeps_expiry(changes):
         return True
     if adopts(changes):
         return is_conditional(changes)
@@ -100,7 +100,7 @@ class Grant:
         self.ends_ms = 0.0
 
 
-class TurnTable:
+class LeaseTable:
     """The turns that one replica has granted, and the requests that are next."""
 
     def __init__(self) -> None:

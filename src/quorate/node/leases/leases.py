@@ -19,8 +19,8 @@ from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS, TIME_MAX
 from quorate.dynamo.versions.record import Record
 from quorate.net.messages import NO_PREVIOUS, Status
-from quorate.node.leases.lease_table import FIRST_REGION_ROUND_TRIPS, HOLD_MS, TAKE, Grant, TurnTable
-from quorate.node.leases.messages import TurnAsk, TurnEnd, TurnReply
+from quorate.node.leases.lease_table import FIRST_REGION_ROUND_TRIPS, HOLD_MS, TAKE, Grant, LeaseTable
+from quorate.node.leases.messages import LeaseAsk, LeaseEnd, LeaseReply
 from quorate.node.retries.deduplication import attempts_in_doubt, siblings_in
 
 if TYPE_CHECKING:
@@ -85,34 +85,34 @@ def take_sides(placement: Placement) -> list[tuple[int, ...]]:
     return [*turn_sides(placement), *placement.first_sides]
 
 
-class Turns:
+class Leases:
     """This node as a replica."""
 
     def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator
-        self._table = TurnTable()
+        self._table = LeaseTable()
         is_new = coordinator.storage.epochs.is_first_start
         self.restarted_ms = float("-inf") if is_new else coordinator.ports.clock.monotonic_ms()
         self._table.doubt_all(self.restarted_ms)
         self._moved_version = 0
         dispatch = coordinator.peers.dispatch
-        dispatch.register({TurnAsk: self._on_ask, TurnEnd: self._on_end, TurnReply: dispatch.on_reply})
+        dispatch.register({LeaseAsk: self._on_ask, LeaseEnd: self._on_end, LeaseReply: dispatch.on_reply})
 
-    def _on_ask(self, member: int, message: TurnAsk, age_ms: float) -> None:
+    def _on_ask(self, member: int, message: LeaseAsk, age_ms: float) -> None:
         coordinator = self._coordinator
         if message.remaining_ms <= age_ms:
             coordinator.ports.count("expired_requests_dropped")
         elif message.ring_version == coordinator.view.version:
             coordinator.peers.send(member, self.answer(member, message))
         elif coordinator.rings.admits(member, message, age_ms) is False:
-            coordinator.peers.send(member, TurnReply(message.id, _STALE_RING))
+            coordinator.peers.send(member, LeaseReply(message.id, _STALE_RING))
 
-    def answer(self, member: int, message: TurnAsk) -> TurnReply:
+    def answer(self, member: int, message: LeaseAsk) -> LeaseReply:
         coordinator, key, number = self._coordinator, message.key, message.id
-        if coordinator.fence.reason or not coordinator.view.serves:
-            return TurnReply(number, _FENCED)
-        if (key[0] << 8 | key[1]) in coordinator.filling.held_back:
-            return TurnReply(number, _FENCED)  # It would refuse the write.
+        if coordinator.read_only_mode.reason or not coordinator.view.serves:
+            return LeaseReply(number, _FENCED)
+        if (key[0] << 8 | key[1]) in coordinator.bootstrap.held_back:
+            return LeaseReply(number, _FENCED)  # It would refuse the write.
         asked_time = message.until - (message.remaining_ms << LOGICAL_BITS)
         coordinator.storage.hybrid_clock.observe(asked_time, coordinator.ports.clock.wall_ms())
         now_ms = coordinator.ports.clock.monotonic_ms()
@@ -121,17 +121,17 @@ class Turns:
         may_have_granted = now_ms < self.restarted_ms + HOLD_MS and bool(coordinator.view.other_numbers)
         round_trip_ms = coordinator.peers.patience_ms((member,))
         if may_have_granted or not self._table.grants(asked, message.remaining_ms, now_ms, round_trip_ms):
-            return TurnReply(number, _OUTBID)
+            return LeaseReply(number, _OUTBID)
         time = coordinator.storage.new_versions.time_after(self._table.expired_until)
         digest = self.digest_of(key)
         if digest == NO_PREVIOUS:
-            return TurnReply(number, _NOT_READY, time, 0, True)
-        return TurnReply(number, _OK, time, digest, self._needs_receipts(asked, now_ms))
+            return LeaseReply(number, _NOT_READY, time, 0, True)
+        return LeaseReply(number, _OK, time, digest, self._needs_receipts(asked, now_ms))
 
     def _needs_receipts(self, granted: Grant, now_ms: float) -> bool:
         """A replica that has been refilled, or is new, knows nothing of earlier turns."""
         coordinator = self._coordinator
-        self._table.doubt_all(coordinator.filling.refilled_ms)
+        self._table.doubt_all(coordinator.bootstrap.refilled_ms)
         if self._moved_version != coordinator.view.moved_version:
             self._moved_version = coordinator.view.moved_version
             self._table.doubt_all(now_ms)
@@ -139,7 +139,7 @@ class Turns:
 
     def digest_of(self, key: bytes) -> int:
         """`NO_PREVIOUS`: this node's record does not count for a read."""
-        if self._coordinator.filling.may_lack_writes(key):
+        if self._coordinator.bootstrap.may_lack_writes(key):
             return NO_PREVIOUS
         try:
             stored = self._coordinator.storage.records.read_written(key)
@@ -149,22 +149,22 @@ class Turns:
             return ABSENT_DIGEST
         return NO_PREVIOUS if attempts_in_doubt(Record({}, siblings_in(stored[2]))) else stored[0]
 
-    def _on_end(self, member: int, message: TurnEnd, age_ms: float) -> None:
+    def _on_end(self, member: int, message: LeaseEnd, age_ms: float) -> None:
         reply = self.end(member, message)
         if message.id:
             self._coordinator.peers.send(member, reply)
 
-    def end(self, member: int, message: TurnEnd) -> TurnReply:
+    def end(self, member: int, message: LeaseEnd) -> LeaseReply:
         coordinator = self._coordinator
         coordinator.storage.hybrid_clock.observe(message.time, coordinator.ports.clock.wall_ms())
         lasted = self._table.end(member, message.number, message.is_in_doubt, coordinator.ports.clock.monotonic_ms())
-        return TurnReply(message.id, _OK if lasted else _OUTBID)
+        return LeaseReply(message.id, _OK if lasted else _OUTBID)
 
 
 class Turn:
     """One turn on one key, at the node that needs it."""
 
-    reply_kinds: ClassVar[tuple[type, ...]] = (TurnReply,)
+    reply_kinds: ClassVar[tuple[type, ...]] = (LeaseReply,)
 
     def __init__(self, coordinator: Coordinator, key: bytes, kind: int, hold_ms: int = HOLD_MS) -> None:
         self.is_held = False
@@ -247,7 +247,7 @@ class Turn:
         self._until = min(self._time + (self._hold_ms << LOGICAL_BITS), TIME_MAX)
         self._number = self._open(members, min(self._hold_ms, self._ends_ms - now_ms))
         self._asked = members
-        message = TurnAsk(
+        message = LeaseAsk(
             self._id, self._hold_ms, self._version, self._key, self._kind, self._since_ms, self._until, self.is_target
         )
         self._awaited = [member for member in members if member == own or peers.send(member, message)]
@@ -258,16 +258,16 @@ class Turn:
     def _reachable(self, placement: Placement) -> list[int]:
         """Suspects are asked too, if the write would go to them."""
         peers, bucket = self._coordinator.peers, self._coordinator.view.bucket_of(self._key)
-        homes = placement.homes if len(self._sides) > 1 else placement.replicas
+        write_replicas = placement.write_replicas if len(self._sides) > 1 else placement.replicas
         if self._kind == TAKE:
-            homes = tuple(dict.fromkeys([member for side in self._sides for member in side]))
-        usable = [member for member in homes if peers.usable(member)]
+            write_replicas = tuple(dict.fromkeys([member for side in self._sides for member in side]))
+        usable = [member for member in write_replicas if peers.usable(member)]
         if self._is_majority(usable):
             return usable
         nodes = len(usable) + len([one for one in placement.fallbacks if peers.usable(one)])
         if nodes >= bucket.w and not (bucket.strict or self._insists):
             return usable
-        return [member for member in homes if peers.connected(member)]
+        return [member for member in write_replicas if peers.connected(member)]
 
     def _is_majority(self, members: Collection[int]) -> bool:
         return are_majorities(self._sides, members)
@@ -277,7 +277,7 @@ class Turn:
         self._id = self._coordinator.peers.requests.open(self, remind_ms)
         return self._id
 
-    def on_reply(self, member: int, message: TurnReply) -> None:
+    def on_reply(self, member: int, message: LeaseReply) -> None:
         if member not in self._awaited:
             return
         peers, waited_ms = self._coordinator.peers, self._age_ms()
@@ -286,7 +286,7 @@ class Turn:
             self._note(member, message)
             self._judge()
 
-    def _note(self, member: int, reply: TurnReply) -> None:
+    def _note(self, member: int, reply: LeaseReply) -> None:
         coordinator, status = self._coordinator, reply.status
         self._awaited.remove(member)
         if status in (_OK, _NOT_READY):
@@ -443,8 +443,8 @@ class Turn:
         self._give_back(self._asked)
         self._finish()
 
-    def _end_message(self, number: int) -> TurnEnd:
-        return TurnEnd(number, self._number, self._coordinator.storage.new_versions.time_after(0), self.is_in_doubt)
+    def _end_message(self, number: int) -> LeaseEnd:
+        return LeaseEnd(number, self._number, self._coordinator.storage.new_versions.time_after(0), self.is_in_doubt)
 
     def _give_back(self, members: list[int]) -> None:
         coordinator = self._coordinator

@@ -14,17 +14,17 @@ from quorate.base.limits import (
 from quorate.base.ranges import (
     Count,
     Hash,
-    Homes,
+    ReplicaNumbers,
     StorageKey,
 )
-from quorate.dynamo.quorum.requests import Taker
-from quorate.dynamo.versions.record_types import CellName
+from quorate.dynamo.quorum.requests import OriginNode
+from quorate.dynamo.versions.record_types import ElementName
 from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
 from quorate.node.crdt.changes import Outcomes
 from quorate.node.leases.takes import Receipt, Take
 
 
-class TurnAsk(PeerRequest, frozen=True, tag=220):
+class LeaseAsk(PeerRequest, frozen=True, tag=220):
     """Grant a turn on this key for `remaining_ms` (`node.leases.lease_table`)."""
 
     key: StorageKey
@@ -37,8 +37,8 @@ class TurnAsk(PeerRequest, frozen=True, tag=220):
     """As `node.leases.lease_table.Grant.is_target`."""
 
 
-class TurnEnd(PeerMessage, frozen=True, tag=221):
-    """End the turn that the `TurnAsk` with this `number` asked for. With the id 0, it is not answered."""
+class LeaseEnd(PeerMessage, frozen=True, tag=221):
+    """End the turn that the `LeaseAsk` with this `number` asked for. With the id 0, it is not answered."""
 
     id: Count
     number: Count
@@ -48,7 +48,7 @@ class TurnEnd(PeerMessage, frozen=True, tag=221):
     """A taker may not know whether it has got its data (`node.leases.takes`)."""
 
 
-class TurnReply(PeerReply, frozen=True, tag=222):
+class LeaseReply(PeerReply, frozen=True, tag=222):
     """OK: the turn is granted, or has lasted. `NOT_READY`: it is granted, but there is no `digest`."""
 
     time: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
@@ -62,16 +62,16 @@ class TakeNotice(PeerMessage, frozen=True, tag=228):
     """What the receiver's requests are about to take."""
 
     id: Count
-    takes: Annotated[list[tuple[Taker, Outcomes]], Meta(max_length=CHANGES_WAITING_MAX)]
+    takes: Annotated[list[tuple[OriginNode, Outcomes]], Meta(max_length=CHANGES_WAITING_MAX)]
     versions: Annotated[list[Take], Meta(max_length=CHANGES_WAITING_MAX)] = []
     """One for each of `takes`."""
-    sides: Annotated[list[Homes], Meta(max_length=8)] = []
+    sides: Annotated[list[ReplicaNumbers], Meta(max_length=8)] = []
     """The replicas that grant the sender its turns."""
 
 
 class TakeNoticeReply(PeerMessage, frozen=True, tag=229):
     id: Count
-    noted: Annotated[list[Taker], Meta(max_length=CHANGES_WAITING_MAX)]
+    noted: Annotated[list[OriginNode], Meta(max_length=CHANGES_WAITING_MAX)]
     """The other requests have ended, and must take nothing."""
 
 
@@ -91,7 +91,7 @@ class ReceiptsAsk(PeerMessage, frozen=True, tag=231):
 
     id: Count
     key: StorageKey
-    names: Annotated[list[CellName], Meta(max_length=CHANGES_MAX)]
+    names: Annotated[list[ElementName], Meta(max_length=CHANGES_MAX)]
     age_ms: Count
 
 

@@ -2,7 +2,7 @@
 
 A move claims both its keys, copies the value, removes what it has read, and releases them. Other claims wait meanwhile.
 At the source, so do writes that hand a value to their client, such as GETSET and SPOP, and those that a copy would
-miss: APPEND, and EXPIRE of cells. All other writes go on. A claim also takes the key's turn
+miss: APPEND, and EXPIRE of elements. All other writes go on. A claim also takes the key's turn
 (`node.leases.lease_table`), which holds back other coordinators, and changes of a string's lifetime.
 
 The source's claim is refused without a turn. Its reply has the clock of a record that includes all earlier takes, and
@@ -46,13 +46,13 @@ from quorate.node.crdt.changes import (
     PATCH,
     RELEASE,
     REMOVE,
-    keeps_lifetime,
+    keeps_expiry,
 )
 from quorate.node.crdt.elements import EXPIRY
 from quorate.node.crdt.sums import require_room_for_marks
 from quorate.node.leases.lease_table import CLAIM_LAPSED, FIRST_REGION_ROUND_TRIPS, may_drain, takes_data
 from quorate.node.leases.move_leases import MoveTurns
-from quorate.node.pages.layout import CELL_BYTES, is_paged, paged_in
+from quorate.node.pages.layout import ELEMENT_BYTES, is_paged, paged_in
 from quorate.node.pages.mark_trees import require_room_for_trees, trees_in
 from quorate.node.pages.puts import kept_as_marks, trees_of
 from quorate.node.pages.selections import foreign_sums
@@ -94,7 +94,7 @@ def needs_one_coordinator(request: PutRequest) -> bool:
         return False
     is_pop = changes[0].action == REMOVE and changes[0].value == b""
     is_guard = changes[0].action == REMOVE and changes[0].conditions == IF_ABSENT
-    return is_pop or is_guard or request.claim != 0 or keeps_lifetime(changes) or is_claim(request)
+    return is_pop or is_guard or request.claim != 0 or keeps_expiry(changes) or is_claim(request)
 
 
 def first_region_ms(coordinator: Coordinator, request: PutRequest, placement: Placement) -> int:
@@ -102,7 +102,7 @@ def first_region_ms(coordinator: Coordinator, request: PutRequest, placement: Pl
     changes = request.changes
     if not (placement.first_sides and changes and (takes_data(changes) or may_drain(changes) or is_claim(request))):
         return 0
-    return int(FIRST_REGION_ROUND_TRIPS * coordinator.peers.patience_ms(placement.keepers))
+    return int(FIRST_REGION_ROUND_TRIPS * coordinator.peers.patience_ms(placement.all_replicas))
 
 
 def may_wait(request: PutRequest) -> bool:
@@ -233,7 +233,9 @@ class Claims:
             reply(refusal)
             return
         self._drop(key)  # An earlier attempt of the same move.
-        far_ms = int(coordinator.peers.patience_ms(coordinator.view.placement_of(key).keepers))  # For `moved_copies`.
+        far_ms = int(
+            coordinator.peers.patience_ms(coordinator.view.placement_of(key).all_replicas)
+        )  # For `moved_copies`.
         turns = MoveTurns(coordinator, key, TURN_MS + far_ms)
         claim = _Claim(change.value, change.action == CLAIM_SOURCE, now_ms, turns)
         self._claims[key] = claim
@@ -285,11 +287,11 @@ class Claims:
             if record is not None and is_paged(record):
                 actor = storage.new_versions.actor_of(record, marker)[0]
                 as_marks = kept_as_marks(record, [], actor)
-                held = len(trees_in(record.cells))
+                held = len(trees_in(record.elements))
                 require_room_for_trees(held, held + len(as_marks))
                 for top in [top for top in trees_of(record) if top not in as_marks]:
                     paged = paged_in(top)
-                    require_room_for_marks(foreign_sums(top, actor), paged.size_bytes // paged.count - CELL_BYTES)
+                    require_room_for_marks(foreign_sums(top, actor), paged.size_bytes // paged.count - ELEMENT_BYTES)
         except CallerError as error:
             return Failure("caller", str(error))
         except StorageError:

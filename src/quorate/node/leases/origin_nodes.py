@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from quorate.base.errors import PeerError
 from quorate.base.failure import Failure
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
-from quorate.dynamo.quorum.requests import PutReply, PutRequest, PutResult, Taker
+from quorate.dynamo.quorum.requests import OriginNode, PutReply, PutRequest, PutResult
 from quorate.net.waits import run
 from quorate.node.crdt.changes import EXCHANGE, Change, Outcome
 from quorate.node.crdt.elements import score_in
@@ -54,8 +54,8 @@ log = logging.getLogger(__name__)
 class _Attempt:
     """One attempt at a pop or GETDEL, at its taker."""
 
-    def __init__(self, coordinator: Coordinator, asked: PutRequest, taker: Taker, has_left: HasLeft) -> None:
-        self.request = replace(asked, taker=taker)
+    def __init__(self, coordinator: Coordinator, asked: PutRequest, origin_node: OriginNode, has_left: HasLeft) -> None:
+        self.request = replace(asked, origin_node=origin_node)
         self.has_left = has_left
         self.notice: Notice | None = None
         """The latest."""
@@ -97,15 +97,16 @@ class _Attempt:
         return _with_data(_UNSETTLED, request, notice)
 
 
-class Takers:
+class OriginNodes:
     """This node as a taker."""
 
     def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator
         self._last = 0
-        self._attempts: dict[Taker, _Attempt] = {}
-        """Those that have no result yet. Each has a `Taker` of its own, so a notice for an earlier one is refused."""
-        self._clients: dict[Taker, HasLeft] = {}
+        self._attempts: dict[OriginNode, _Attempt] = {}
+        """Those that have no result yet. Each has a `OriginNode` of its own, so a notice for an earlier one is
+        refused."""
+        self._clients: dict[OriginNode, HasLeft] = {}
         """Those that wait for a reply, by ticket."""
         dispatch = coordinator.peers.dispatch
         dispatch.register({TakeNotice: self._on_notice, TakeNoticeReply: dispatch.on_reply})
@@ -113,7 +114,7 @@ class Takers:
     def attend(self, request: PutRequest, reply: PutReply, has_left: HasLeft) -> tuple[PutRequest, PutReply]:
         """See `Transactions.attend`.
 
-        A request cannot carry a function to `open`. So it carries a ticket as its `taker`, for all its attempts.
+        A request cannot carry a function to `open`. So it carries a ticket as its `origin_node`, for all its attempts.
         """
         if not self._has_notices(request):
             return request, reply
@@ -124,23 +125,23 @@ class Takers:
             del self._clients[ticket]
             reply(result)
 
-        return replace(request, taker=ticket), close
+        return replace(request, origin_node=ticket), close
 
     def open(self, asked: PutRequest, reply: PutReply, timeout_ms: int) -> tuple[PutRequest, PutReply]:
         """Begin an attempt: `asked` with its taker, and a `reply` that resolves an unknown outcome as far as it can.
 
         A request that is repeated within an attempt keeps its taker.
         """
-        if asked.taker in self._attempts or not self._has_notices(asked):
+        if asked.origin_node in self._attempts or not self._has_notices(asked):
             return asked, reply
-        has_left = _never if asked.taker is None else self._clients.get(asked.taker)
+        has_left = _never if asked.origin_node is None else self._clients.get(asked.origin_node)
         if has_left is None:  # It has had its reply, so its notice will be refused.
             return asked, reply
-        taker = self._new_taker()
-        attempt = self._attempts[taker] = _Attempt(self._coordinator, asked, taker, has_left)
+        origin_node = self._new_taker()
+        attempt = self._attempts[origin_node] = _Attempt(self._coordinator, asked, origin_node, has_left)
 
         def close(result: PutResult | Failure) -> None:
-            del self._attempts[taker]
+            del self._attempts[origin_node]
             if isinstance(result, PutResult):
                 reply(result)
             else:
@@ -151,31 +152,33 @@ class Takers:
     def _has_notices(self, request: PutRequest) -> bool:
         return takes_data(request.changes) and not self._coordinator.view.bucket(request.bucket).serialised
 
-    def _new_taker(self) -> Taker:
+    def _new_taker(self) -> OriginNode:
         self._last += 1
-        return Taker(self._coordinator.ports.number, self._coordinator.storage.epochs.born, self._last)
+        return OriginNode(self._coordinator.ports.number, self._coordinator.storage.epochs.born, self._last)
 
     def can_settle(self, request: PutRequest) -> bool:
         """True if this node can learn the outcome of `request` without its coordinator."""
-        if request.taker not in self._attempts or not takes_data(request.changes):
+        if request.origin_node not in self._attempts or not takes_data(request.changes):
             return False
-        notice = self._attempts[request.taker].notice
+        notice = self._attempts[request.origin_node].notice
         return notice is None or notice.take is not None
 
-    def note(self, taker: Taker, noticed: _Noticed, sides: Sequence[tuple[int, ...]]) -> bool:
+    def note(self, origin_node: OriginNode, noticed: _Noticed, sides: Sequence[tuple[int, ...]]) -> bool:
         """False: the client has its reply or has left, so nothing may be taken."""
-        attempt = self._attempts.get(taker)
+        attempt = self._attempts.get(origin_node)
         if attempt is None or attempt.has_left():
             return False
         attempt.notice = Notice(*noticed, sides)
         return True
 
     def _on_notice(self, member: int, message: TakeNotice, age_ms: float) -> None:
-        if any(taker.member != self._coordinator.ports.number for taker, _ in message.takes):
+        if any(origin_node.member != self._coordinator.ports.number for origin_node, _ in message.takes):
             raise PeerError("a peer sent the notice of another node's pop")
         sides = [tuple(side) for side in message.sides]
         takes = zip_longest(message.takes, message.versions[: len(message.takes)])
-        noted = [taker for (taker, outcomes), take in takes if self.note(taker, (outcomes, take), sides)]
+        noted = [
+            origin_node for (origin_node, outcomes), take in takes if self.note(origin_node, (outcomes, take), sides)
+        ]
         self._coordinator.peers.send(member, TakeNoticeReply(message.id, noted))
 
 
@@ -185,23 +188,23 @@ class Notices:
     def __init__(self, coordinator: Coordinator, key: bytes) -> None:
         self._coordinator = coordinator
         self._key = key
-        self._sent: dict[Taker, _Noticed] = {}
-        self._noted: dict[Taker, _Noticed] = {}
-        self._counts: dict[Taker, int] = {}
-        self._due: dict[Taker, tuple[WaitingRequest, _Noticed]] = {}
+        self._sent: dict[OriginNode, _Noticed] = {}
+        self._noted: dict[OriginNode, _Noticed] = {}
+        self._counts: dict[OriginNode, int] = {}
+        self._due: dict[OriginNode, tuple[WaitingRequest, _Noticed]] = {}
 
     def allow(self, requests: Sequence[WaitingRequest], takes: Mapping[WaitingRequest, Take]) -> bool:
         """True if the write that gives `requests` their outcomes may be stored now. Otherwise `send` must follow."""
         for one in requests:
-            taker, noticed = one.request.taker, (one.outcome, takes.get(one))
-            if taker is None or not _takes(one) or self._noted.get(taker) == noticed:
+            origin_node, noticed = one.request.origin_node, (one.outcome, takes.get(one))
+            if origin_node is None or not _takes(one) or self._noted.get(origin_node) == noticed:
                 continue
-            self._sent[taker] = noticed
-            is_here = taker.member == self._coordinator.ports.number
-            if is_here and self._coordinator.takers.note(taker, noticed, self._sides()):
-                self._noted[taker] = noticed
+            self._sent[origin_node] = noticed
+            is_here = origin_node.member == self._coordinator.ports.number
+            if is_here and self._coordinator.origin_nodes.note(origin_node, noticed, self._sides()):
+                self._noted[origin_node] = noticed
             else:
-                self._due[taker] = one, noticed
+                self._due[origin_node] = one, noticed
         return not self._due
 
     @property
@@ -210,17 +213,19 @@ class Notices:
 
     def are_for_others(self, requests: Sequence[WaitingRequest]) -> bool:
         """True if a taker may have a notice, and its request is not among these."""
-        return bool(self._sent) and not self._sent.keys() <= {one.request.taker for one in requests}
+        return bool(self._sent) and not self._sent.keys() <= {one.request.origin_node for one in requests}
 
     def are_unmet(self, done: Sequence[WaitingRequest]) -> bool:
         """True if a taker may have a notice that is not the outcome of one of these requests."""
-        outcomes = {one.request.taker: one.outcome for one in done}
-        return any(outcomes.get(taker) != noticed[0] for taker, noticed in self._sent.items())
+        outcomes = {one.request.origin_node: one.outcome for one in done}
+        return any(outcomes.get(origin_node) != noticed[0] for origin_node, noticed in self._sent.items())
 
     def send(self, timeout_ms: int, done: Callable[[list[WaitingRequest], Failure], None]) -> None:
         """`done` gets the requests that must take nothing, and why. The others have their outcomes worked out again."""
         peers, counts = self._coordinator.peers, self._counts
-        if spent := [one for taker, (one, _) in self._due.items() if counts.get(taker, 0) >= AWAITED_NOTICES_MAX]:
+        if spent := [
+            one for origin_node, (one, _) in self._due.items() if counts.get(origin_node, 0) >= AWAITED_NOTICES_MAX
+        ]:
             self._due = {}
             done(spent, KEEPS_CHANGING)
             return
@@ -228,24 +233,24 @@ class Notices:
         def on_answers(answers: Answers) -> None:
             due, self._due = self._due, {}
             for answer in answers.values():
-                for taker in answer.noted:
-                    if taker in due:
-                        self._noted[taker] = due.pop(taker)[1]
-                        counts[taker] = counts.get(taker, 0) + 1
+                for origin_node in answer.noted:
+                    if origin_node in due:
+                        self._noted[origin_node] = due.pop(origin_node)[1]
+                        counts[origin_node] = counts.get(origin_node, 0) + 1
             silent = [one for one, _ in due.values()]
             done(silent, self._coordinator.load.put_failed(_NO_TAKER) if due else _NO_TAKER)
 
-        way_ms = peers.patience_ms([taker.member for taker in self._due])
+        way_ms = peers.patience_ms([origin_node.member for origin_node in self._due])
         gather = GatherOperation(peers, timeout_ms + way_ms, on_answers)
         gather.send(self._messages(gather.id))
 
     def _messages(self, number: int) -> dict[int, TakeNotice]:
         notices: dict[int, TakeNotice] = {}
-        for taker, (_, (outcomes, take)) in self._due.items():
-            if taker.member != self._coordinator.ports.number:
+        for origin_node, (_, (outcomes, take)) in self._due.items():
+            if origin_node.member != self._coordinator.ports.number:
                 sides = [] if take is None else list(map(list, self._sides()))
-                notice = notices.setdefault(taker.member, TakeNotice(number, [], [], sides))
-                notice.takes.append((taker, outcomes))
+                notice = notices.setdefault(origin_node.member, TakeNotice(number, [], [], sides))
+                notice.takes.append((origin_node, outcomes))
                 notice.versions.extend([] if take is None else [take])
         return notices
 

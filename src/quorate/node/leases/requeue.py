@@ -3,7 +3,7 @@
 Such a node lies outside the bucket's regions, has no replica of a `strict` bucket, or has a failed disk. It must not
 forward the write: if that got no answer, a repeat could follow another client's pop, and deliver an element twice.
 
-So it makes the versions itself, under a new actor, and sends them as another region would (`far_copies`). A replica
+So it makes the versions itself, under a new actor, and sends them as another region would (`cross_region`). A replica
 that gets the same record again merges it to no effect, also after a pop. The record stays in memory. Like any
 write from the other side of a partition, it has the time and the lifetime of the moment when the key was last read.
 """
@@ -22,7 +22,7 @@ from quorate.dynamo.versions.record import EMPTY_CONTEXT, encode_record
 from quorate.dynamo.versions.write_rules import Rules
 from quorate.net.waits import pause
 from quorate.node.crdt.elements import EXPIRY
-from quorate.node.crdt.writes import CellWrite
+from quorate.node.crdt.writes import ElementWrite
 
 if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator
@@ -69,8 +69,8 @@ class PutBacks:
             body = body or self._record(request)
             placement = view.placement_of(key)
             if body and await self._send(key, body, placement.others):
-                for homes in placement.far:  # Anti-entropy makes up for a failure.
-                    await self._send(key, body, homes)
+                for write_replicas in placement.far:  # Anti-entropy makes up for a failure.
+                    await self._send(key, body, write_replicas)
                 return True
             if not self._may_go_on(began_ms):
                 break
@@ -89,13 +89,13 @@ class PutBacks:
         except Overloaded:
             return b""
         time = (request.context or EMPTY_CONTEXT).time + 1
-        write = CellWrite(None, actor, time, coordinator.ports.clock.wall_ms(), Rules())
+        write = ElementWrite(None, actor, time, coordinator.ports.clock.wall_ms(), Rules())
         write.apply(request.changes)
         if not write.event.own:
             write.event.expiry_ms, write.event.restarts_ttl = request.expiry_ms, False
         return encode_record(write.result())
 
-    async def _send(self, key: bytes, body: bytes, homes: tuple[int, ...]) -> bool:
+    async def _send(self, key: bytes, body: bytes, write_replicas: tuple[int, ...]) -> bool:
         coordinator = self._coordinator
-        timeout_ms = _ATTEMPT_MS + int(2 * coordinator.peers.patience_ms(homes))
-        return await coordinator.far_copies.store_on_majority(key, body, homes, timeout_ms)
+        timeout_ms = _ATTEMPT_MS + int(2 * coordinator.peers.patience_ms(write_replicas))
+        return await coordinator.cross_region.store_on_majority(key, body, write_replicas, timeout_ms)

@@ -8,12 +8,12 @@ from msgspec.structs import replace
 
 from quorate.base.numbers import amount_of, number_of
 from quorate.dynamo.versions.dotted_version_vectors import name_of_put, with_shown
-from quorate.dynamo.versions.record_types import Cell, Context, Record, Sibling
+from quorate.dynamo.versions.record_types import Context, Element, Record, Sibling
 from quorate.dynamo.versions.version_vectors import covers
 from quorate.node.crdt import seen
 from quorate.node.crdt.changes import CLEAR, EXCHANGE, PATCH, REMOVE, REMOVE_SEEN, Change, Outcome, adopts
-from quorate.node.crdt.elements import COUNTER, SET, SORTED_SET, amount_in, cells_of
-from quorate.node.crdt.events import CellEvent
+from quorate.node.crdt.elements import COUNTER, SET, SORTED_SET, amount_in, elements_of
+from quorate.node.crdt.events import ElementEvent
 from quorate.node.crdt.marked_sums import as_marked, rest_of
 from quorate.node.crdt.sums import marks_for, run_of, without_marked
 from quorate.node.leases.takes import Receipt, Span, Take
@@ -27,18 +27,18 @@ def hands_out(changes: Sequence[Change]) -> bool:
     return first.action in (EXCHANGE, PATCH)
 
 
-def shows_increments(event: CellEvent) -> bool:
+def shows_increments(event: ElementEvent) -> bool:
     """True if the string that `event` has found includes increments that no reset has covered. Text hides them."""
-    if not without_marked(cells_of(event.found.cells, COUNTER), event.marks):
+    if not without_marked(elements_of(event.found.elements, COUNTER), event.marks):
         return False
     return all(number_of(one.value) is not None for one in event.found.siblings[-1:])
 
 
-def spans_removed(event: CellEvent, changes: Sequence[Change], outcomes: Sequence[Outcome]) -> Iterator[Span]:
+def spans_removed(event: ElementEvent, changes: Sequence[Change], outcomes: Sequence[Outcome]) -> Iterator[Span]:
     """Of the members that these changes remove."""
     for change, outcome in zip(changes, outcomes, strict=True):
         if change.action == REMOVE and outcome:
-            yield from _spans_of(event, cells_of(event.found.cells, change.name))
+            yield from _spans_of(event, elements_of(event.found.elements, change.name))
         elif change.action == REMOVE_SEEN and isinstance(change.value, bytes):
             yield from _moved_member(event, change.name, seen.decode(change.value))
 
@@ -46,13 +46,13 @@ def spans_removed(event: CellEvent, changes: Sequence[Change], outcomes: Sequenc
 class Takings:
     """What the requests of one event on `record` take. Create it before they are applied."""
 
-    def __init__(self, event: CellEvent, record: Record | None, rehearsed: Sequence[Span] | None) -> None:
+    def __init__(self, event: ElementEvent, record: Record | None, rehearsed: Sequence[Span] | None) -> None:
         """`rehearsed`: the spans of a long write that was worked out in steps."""
         self._event = event
         self._clock = {} if record is None else record.clock
         self._rehearsed = rehearsed
         self._strings = list(event.found.siblings)
-        self._sums = cells_of(event.found.cells, COUNTER)
+        self._sums = elements_of(event.found.elements, COUNTER)
         self._runs = list(_spans_of(event, self._sums))
         self._gone: set[bytes] = set()
         self._is_cleared = False
@@ -100,22 +100,24 @@ def _span_of_string(string: Sibling) -> Span:
     return Span(COUNTER, name_of_put(string), 0, 1, 0, amount_of(number_of(string.value) or 0))
 
 
-def _spans_of(event: CellEvent, cells: Iterable[Cell]) -> Iterator[Span]:
-    for cell in cells:
-        if amount_in(cell.value) is None or (run := as_marked(cell.value)) is None:
-            yield Span(cell.name, cell.actor, cell.counter - 1, cell.counter)
+def _spans_of(event: ElementEvent, elements: Iterable[Element]) -> Iterator[Span]:
+    for element in elements:
+        if amount_in(element.value) is None or (run := as_marked(element.value)) is None:
+            yield Span(element.name, element.actor, element.counter - 1, element.counter)
             continue
         begin, before = max(0, run.run - 1, run.reset), rest_of(run.total, run.amount)
-        mark = event.marks.get(run_of(cell))
+        mark = event.marks.get(run_of(element))
         if mark is not None and mark.counter > begin:
             begin, before = mark.counter, mark.amount
-        if begin < cell.counter:
-            yield Span(cell.name, cell.actor, begin, cell.counter, before, run.total, (run.run, cell.time))
+        if begin < element.counter:
+            yield Span(element.name, element.actor, begin, element.counter, before, run.total, (run.run, element.time))
 
 
-def _moved_member(event: CellEvent, name: bytes, read: Context) -> Iterator[Span]:
+def _moved_member(event: ElementEvent, name: bytes, read: Context) -> Iterator[Span]:
     """The move has copied what it has `read`, even if that is gone by now."""
-    yield from _spans_of(event, [one for one in cells_of(event.found.cells, name) if covers(read.clock, *one.dot)])
+    yield from _spans_of(
+        event, [one for one in elements_of(event.found.elements, name) if covers(read.clock, *one.dot)]
+    )
     for actor, counter in read.clock.items():
         yield Span(name, actor, counter - 1, counter)
     for mark in read.marks:

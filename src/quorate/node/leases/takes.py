@@ -27,8 +27,8 @@ from msgspec.structs import replace
 from quorate.base.limits import CHANGES_MAX, TAKE_IN_DOUBT_MS_MAX
 from quorate.base.numbers import amount_of, number_of, text_of, total
 from quorate.base.ranges import Amount, Body, Count, Hash
-from quorate.dynamo.quorum.requests import Taker
-from quorate.dynamo.versions.record_types import CellName, Context, Mark, VersionVector
+from quorate.dynamo.quorum.requests import OriginNode
+from quorate.dynamo.versions.record_types import Context, ElementName, Mark, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.node.crdt import seen
 from quorate.node.crdt.changes import EXCHANGE, REMOVE_SEEN, Change, Outcome
@@ -42,7 +42,7 @@ SPANS_MAX: Final = 4 * CHANGES_MAX
 class Span(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A version of a member or string, or some increments of one run (`node.crdt.sums`)."""
 
-    name: CellName
+    name: ElementName
     source: Hash
     """The actor. For a string that was put, its `name_of_put`."""
     begin: Count
@@ -70,7 +70,7 @@ class Take(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 class Receipt(msgspec.Struct, array_like=True, frozen=True, gc=False):
     spans: Spans
-    taker: Taker | None = None
+    origin_node: OriginNode | None = None
     attempt: Count = 0
     """Of one taker's receipts, only that of the highest attempt counts."""
     is_vague: bool = False
@@ -96,15 +96,15 @@ def is_known(take: Take, clock: VersionVector) -> bool:
     return all(covers(clock, one.source, one.end) for one in take.spans)
 
 
-def rivals_of(taker: Taker, receipts: Iterable[Receipt]) -> list[Receipt]:
+def rivals_of(origin_node: OriginNode, receipts: Iterable[Receipt]) -> list[Receipt]:
     """The receipts of others that count."""
-    latest: dict[Taker, Receipt] = {}
+    latest: dict[OriginNode, Receipt] = {}
     others = []
     for receipt in receipts:
-        if receipt.taker is None:
+        if receipt.origin_node is None:
             others.append(receipt)
-        elif receipt.taker != taker and receipt.attempt >= latest.get(receipt.taker, receipt).attempt:
-            latest[receipt.taker] = receipt
+        elif receipt.origin_node != origin_node and receipt.attempt >= latest.get(receipt.origin_node, receipt).attempt:
+            latest[receipt.origin_node] = receipt
     return [*others, *latest.values()]
 
 

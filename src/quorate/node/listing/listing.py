@@ -213,7 +213,7 @@ class Listing:
         asked: dict[int, bool] = {}
         for bucket in coordinator.view.listed(self._request.bucket, self._request.among):
             placement = bucket.placements[partition]
-            readable = placement.coordinates and not coordinator.filling.may_lack_keys(partition, bucket.scheme)
+            readable = placement.coordinates and not coordinator.bootstrap.may_lack_keys(partition, bucket.scheme)
             readable = readable and not self._replica.abstains(partition, self._request.bucket)
             chosen = [coordinator.ports.number] if readable else []
             chosen += coordinator.peers.nearest_first(placement.others, 0)
@@ -335,8 +335,8 @@ class Listing:
     def _candidates(self, partition: int, merged: list[ScannedKey]) -> list[Candidate]:
         """The keys of `merged` that may be live."""
         view = self._coordinator.view
-        if view.has_bucket_generations:
-            is_live = view.bucket_generations.is_live
+        if view.has_bucket_epochs:
+            is_live = view.bucket_epochs.is_live
             merged = [item for item in merged if is_live(split_listed_key(self._request.bucket, item.key)[0])]
         if among := self._request.among:
             names = [bucket_name(split_listed_key(self._request.bucket, item.key)[0]) for item in merged]

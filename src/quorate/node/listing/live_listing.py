@@ -1,4 +1,4 @@
-"""Keeps a listing in one bucket generation (`node.buckets.bucket_epochs`), so that its pages never mix two.
+"""Keeps a listing in one bucket epoch (`node.buckets.bucket_epochs`), so that its pages never mix two.
 
 A cursor ends with the id that it belongs to, and is refused once another is live. A listing of all buckets carries the
 ring version of the last swap instead: it can continue after a delete, which only removes keys.
@@ -25,7 +25,7 @@ def list_page(
     coordinator: Coordinator, replica: Replica, request: KeysRequest, reply: KeysReply, restarts: int = RESTARTS_MAX
 ) -> None:
     view = coordinator.view
-    table, tag = view.bucket_generations, _tag(coordinator, request.bucket)
+    table, tag = view.bucket_epochs, _tag(coordinator, request.bucket)
     position, dot, number = request.cursor.partition(".")
     if dot and not (position and number.isdecimal()):
         position = "?"  # `Listing` refuses it as malformed.
@@ -38,7 +38,7 @@ def list_page(
 
     def on_page(page: KeysPage | Failure) -> None:
         # Replicas with a newer ring refuse a scan, which may have failed the page.
-        outdated = view.bucket_generations is not table or (isinstance(page, Failure) and view.version != version)
+        outdated = view.bucket_epochs is not table or (isinstance(page, Failure) and view.version != version)
         left_ms = int(ends_ms - clock.monotonic_ms())
         if outdated and restarts and left_ms > 0:
             list_page(coordinator, replica, replace(request, timeout_ms=left_ms), reply, restarts - 1)
@@ -52,6 +52,6 @@ def list_page(
 
 
 def _tag(coordinator: Coordinator, bucket: bytes) -> str:
-    table = coordinator.view.bucket_generations
+    table = coordinator.view.bucket_epochs
     number = table.swapped if bucket == ALL_BUCKETS else table.entry(bucket).live
     return f".{number}" if number else ""

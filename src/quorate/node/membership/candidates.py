@@ -28,7 +28,7 @@ from quorate.dynamo.ring.metadata import without_secrets
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.address import split_address
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.membership.plans.obstacles import removal_of
 from quorate.node.membership.reachable_members import Present, find_reachable
@@ -46,7 +46,7 @@ assert WORKERS_MAX <= CANDIDATES_MAX, "all workers of a host can wait to be join
 class Candidates:
     """By id."""
 
-    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, rings: RingKeeper) -> None:
+    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, rings: CurrentRing) -> None:
         self._ports = ports
         self._view = view
         self._peers = peers

@@ -46,7 +46,7 @@ log = logging.getLogger(__name__)
 
 LEDGER_KEY: Final = b"ring"
 FILLED_KEY: Final = b"filled"
-"""The plan for which this node is filled (`plan_filling`)."""
+"""The plan for which this node is filled (`plan_bootstrap`)."""
 PARKED_MESSAGES_MAX: Final = 8_192
 PARKED_BYTES_MAX: Final = 32 * MIB
 PARKED_MAX_MS: Final = 10_000.0
@@ -80,7 +80,7 @@ class _Parked(msgspec.Struct, gc=False):
     since_ms: float
 
 
-class RingKeeper:
+class CurrentRing:
     """One node's rings. Made before everything else, since all parts look at its `view`."""
 
     def __init__(

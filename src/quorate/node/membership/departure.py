@@ -24,7 +24,7 @@ from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.ring.transition import Stage, Transition
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 
 log = logging.getLogger(__name__)
 
@@ -43,7 +43,7 @@ class Departure:
         view: ClusterView,
         peers: Peers,
         load: Load,
-        rings: RingKeeper,
+        rings: CurrentRing,
         storage: Storage,
         on_departed: Callable[[], None],
     ) -> None:
@@ -101,12 +101,12 @@ class Departure:
                 self._rings.ask(number)  # Members tell only each other when a plan is over.
         now_ms = self._ports.clock.monotonic_ms()
         handed_over = self._ports.counters.get("strays_handed_over", 0)
-        if handed_over != self._handed_over or self._storage.hints.by_home:
+        if handed_over != self._handed_over or self._storage.hints.by_replica:
             self._handed_over, self._progressed_ms = handed_over, now_ms
         given = not self.left() or (self._took_part and now_ms - self._progressed_ms >= STALLED_MS)
         if (
             now_ms - self._since_ms >= LINGER_MIN_MS
-            and not (self._storage.hints.by_home or self._storage.hints.in_memory)
+            and not (self._storage.hints.by_replica or self._storage.hints.in_memory)
             and given
             and not self._load.in_flight
         ):

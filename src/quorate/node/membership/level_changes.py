@@ -22,7 +22,7 @@ from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import answers, run
 from quorate.node.buckets.bucket_changes import known_everywhere
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.reports.messages import StatusRequest
 from quorate.node.store import Admin
@@ -38,7 +38,7 @@ class LevelChanges:
     """The feature level of this cluster, shown and raised from this node."""
 
     def __init__(
-        self, ports: Ports, view: ClusterView, peers: Peers, rings: RingKeeper, decisions: RingDecisions
+        self, ports: Ports, view: ClusterView, peers: Peers, rings: CurrentRing, decisions: RingDecisions
     ) -> None:
         self._ports = ports
         self._view = view

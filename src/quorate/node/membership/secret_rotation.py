@@ -31,7 +31,7 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import answers, run
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import StandingAsk
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority
@@ -51,7 +51,7 @@ class SecretRotation:
         ports: Ports,
         view: ClusterView,
         peers: Peers,
-        rings: RingKeeper,
+        rings: CurrentRing,
         decisions: RingDecisions,
         has_guests: Callable[[], bool],
     ) -> None:

@@ -1,6 +1,6 @@
 """The parts of this folder, put together; and each newer ring, passed on to the other parts of the node.
 
-`RingKeeper` says by which ring the node goes; here everybody else is told when that changes, in one fixed order: the
+`CurrentRing` says by which ring the node goes; here everybody else is told when that changes, in one fixed order: the
 transport first, so that new members can be reached, then what is known of members, then the work that follows.
 """
 
@@ -10,22 +10,22 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip import gossip as gossiped
 from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.replica import Replica
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
 from quorate.node.buckets.bucket_changes import BucketChanges
 from quorate.node.buckets.conversion import Conversion
-from quorate.node.buckets.epoch_changes import BucketGenerationChanges
+from quorate.node.buckets.epoch_changes import BucketEpochChanges
 from quorate.node.membership.candidates import Candidates
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.departure import Departure
 from quorate.node.membership.level_changes import LevelChanges
 from quorate.node.membership.messages import ReachableAsk, ReachableReply, StandingAsk, StandingReply
@@ -33,7 +33,7 @@ from quorate.node.membership.paxos import protocol as consensus
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.paxos.forks import RingForks
 from quorate.node.membership.paxos.voter_recovery import VoterRecovery
-from quorate.node.membership.plans.bootstrap import PlanFilling
+from quorate.node.membership.plans.bootstrap import PlanBootstrap
 from quorate.node.membership.plans.driver import UNASKED, PlanDriver
 from quorate.node.membership.plans.reconfiguration import Reconfiguration
 from quorate.node.membership.reachable_members import on_reachable_ask
@@ -56,13 +56,13 @@ class RingService:
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
         peers: Peers,
         load: Load,
-        rings: RingKeeper,
+        rings: CurrentRing,
         storage: Storage,
-        filling: Filling,
+        bootstrap: Bootstrap,
         replica: Replica,
         own: Member,
         software: str,
@@ -83,23 +83,27 @@ class RingService:
         """The members of the ring before the next one."""
         self._secrets = view.metadata.secrets
         """The same of its secrets."""
-        self.decisions = decisions = RingDecisions(ports, fence, view, peers, rings)
+        self.decisions = decisions = RingDecisions(ports, read_only_mode, view, peers, rings)
         self._recovery = VoterRecovery(ports, view, rings)
-        self.gossip = gossip = GossipRounds(ports, view, peers.clocks, rings, filling, storage.emptied, own, software)
-        self.plan_filling = PlanFilling(ports, fence, view, peers, rings, storage, filling, self._on_filled)
-        self.conversion = Conversion(ports, fence, view, peers, load, rings, storage, filling, self.plan_filling)
-        driver = PlanDriver(ports, view, peers, rings, decisions, gossip, self.plan_filling, storage.emptied)
+        self.gossip = gossip = GossipRounds(ports, view, peers.clocks, rings, bootstrap, storage.emptied, own, software)
+        self.plan_bootstrap = PlanBootstrap(
+            ports, read_only_mode, view, peers, rings, storage, bootstrap, self._on_filled
+        )
+        self.conversion = Conversion(
+            ports, read_only_mode, view, peers, load, rings, storage, bootstrap, self.plan_bootstrap
+        )
+        driver = PlanDriver(ports, view, peers, rings, decisions, gossip, self.plan_bootstrap, storage.emptied)
         self._plan_driver = driver
         self.candidates = Candidates(ports, view, peers, rings)
-        self._survey = TraceSurvey(ports, view, peers, storage, filling, gossip.facts_of)
-        self._emptied = EmptiedCheck(ports, view, peers, rings, storage, filling)
+        self._survey = TraceSurvey(ports, view, peers, storage, bootstrap, gossip.facts_of)
+        self._emptied = EmptiedCheck(ports, view, peers, rings, storage, bootstrap)
         self.reconfiguration = Reconfiguration(
-            ports, view, peers, rings, decisions, self.candidates, gossip, self.plan_filling, driver, self._survey
+            ports, view, peers, rings, decisions, self.candidates, gossip, self.plan_bootstrap, driver, self._survey
         )
         self.buckets = BucketChanges(ports, view, peers, rings, decisions, replica, storage.hints, self._survey)
         self.secrets = SecretRotation(ports, view, peers, rings, decisions, self.has_guests)
         self.users = UserChanges(ports, view, peers, rings, decisions)
-        self.bucket_generations = BucketGenerationChanges(ports, view, peers, rings, decisions, storage, self._survey)
+        self.bucket_epochs = BucketEpochChanges(ports, view, peers, rings, decisions, storage, self._survey)
         self.levels = LevelChanges(ports, view, peers, rings, decisions)
         rings.on_fork = RingForks(ports, view, rings, decisions, self.buckets).keep_both
         self.departure = Departure(ports, view, peers, load, rings, storage, on_departed)
@@ -114,7 +118,7 @@ class RingService:
         self._recovery.start()
         self._rings.on_forgotten.append(self._recovery.start)
         self.gossip.start()
-        self.plan_filling.start()
+        self.plan_bootstrap.start()
         self.conversion.on_ring()
         self.buckets.on_ring()
         self._plan_driver.start()
@@ -210,7 +214,7 @@ class RingService:
         self._recovery.start()
         self._emptied.look_again()
         self.gossip.on_ring()
-        self.plan_filling.on_ring()
+        self.plan_bootstrap.on_ring()
         self.conversion.on_ring()
         self.buckets.on_ring()
         self._plan_driver.on_ring()

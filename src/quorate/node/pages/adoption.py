@@ -1,9 +1,9 @@
 """A write that replaces all that a key holds by a tree that was built beforehand.
 
-The cells of such a tree need their dot before the write has a coordinator. So a *builder* has an actor of its own, and
-gives all cells of one tree the same dot. The write adds that dot to the key's clock. A builder continues an actor only
-for a key whose clock has its last event, and each event replaces all earlier cells. So all cells that a record has of a
-builder's actor have the counter that is in the record's clock.
+The elements of such a tree need their dot before the write has a coordinator. So a *builder* has an actor of its own,
+and gives all elements of one tree the same dot. The write adds that dot to the key's clock. A builder continues an
+actor only for a key whose clock has its last event, and each event replaces all earlier elements. So all elements that
+a record has of a builder's actor have the counter that is in the record's clock.
 
 An intent must not hold such a write, because nothing would keep or move the pages that it names.
 """
@@ -17,10 +17,10 @@ import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.dynamo.versions.actor import MEMBER_BITS, member_of
-from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Cell, Counter, Paged, Record, VersionVector
+from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Counter, Element, Paged, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.crdt.changes import ADOPT, DELETE, Change
-from quorate.node.crdt.elements import value_cells
+from quorate.node.crdt.elements import value_elements
 from quorate.node.pages.layout import can_be_paged
 from quorate.node.pages.page_set import PageSet
 
@@ -32,10 +32,10 @@ HAS_CHANGED: Final = "the key has changed while the command ran; repeat the comm
 class Adoption(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The value of a change `ADOPT`."""
 
-    top: Cell | None = None
+    top: Element | None = None
     """Stands for the tree. None: the key is only cleared."""
     counter: Counter = 1
-    """Of the cells' dot."""
+    """Of the elements' dot."""
     seen: VersionVector | None = None
     """If it is set, the write is refused if the key holds anything that a reader with this clock was not shown."""
 
@@ -81,7 +81,7 @@ def checked(change: Change, record: Record | None) -> Adoption:
 
 def _hides_a_value(record: Record) -> bool:
     """Of a paged record: readers see only one of its types."""
-    return len(value_cells(record.cells)) > 1 or any(sibling.kind != TOMBSTONE for sibling in record.siblings)
+    return len(value_elements(record.elements)) > 1 or any(sibling.kind != TOMBSTONE for sibling in record.siblings)
 
 
 class NewTree(Protocol):
@@ -89,7 +89,7 @@ class NewTree(Protocol):
 
     pages: PageSet
     event: tuple[Actor, int, int]
-    """The actor, counter and HLC time of all its cells."""
+    """The actor, counter and HLC time of all its elements."""
 
     def save(self, roots: list[bytes], is_complete: bool, reply: Callable[[str], None]) -> None:
         """Store the new pages of these trees, and pass them on to the key's replicas. The reply comes in a later turn

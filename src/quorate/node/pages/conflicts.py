@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.steps import Divided
-from quorate.dynamo.quorum.messages import FLAG_CHANGES_CELLS, FLAG_KEEPS_CELLS
+from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS, FLAG_KEEPS_ELEMENTS
 from quorate.dynamo.quorum.second_round import Told
 from quorate.dynamo.versions.record import encode_record
 from quorate.dynamo.versions.record_types import CONTEXT_MARKS_MAX, Context, Record
@@ -23,7 +23,7 @@ from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.node.crdt.merge import before_each
 from quorate.node.crdt.sums import marks_for
 from quorate.node.pages import mark_trees, tree
-from quorate.node.pages.layout import can_be_paged, cells_in, paged_in, with_order
+from quorate.node.pages.layout import can_be_paged, elements_in, paged_in, with_order
 from quorate.node.pages.page_set import PageSet, Rows
 from quorate.node.pages.puts import sums_in, trees_of
 
@@ -37,21 +37,21 @@ class Contest:
 
     key: bytes
     merged: Record
-    keeps_cells: bool
+    keeps_elements: bool
     others: Context
     """As far as it follows from the record alone."""
 
 
 def contest_if_paged(key: bytes, merged: Record, flags: int, found: Told) -> Told | Contest:
     """`found`: what `told` makes of `merged` without its pages."""
-    trees, keeps_cells = [] if flags & FLAG_CHANGES_CELLS else trees_of(merged), bool(flags & FLAG_KEEPS_CELLS)
-    return Contest(key, merged, keeps_cells, found[0]) if trees and (keeps_cells or sums_in(trees)) else found
+    trees, keeps_elements = [] if flags & FLAG_CHANGES_ELEMENTS else trees_of(merged), bool(flags & FLAG_KEEPS_ELEMENTS)
+    return Contest(key, merged, keeps_elements, found[0]) if trees and (keeps_elements or sums_in(trees)) else found
 
 
 def told_by_trees(contest: Contest) -> Told | None:
     """The reply with trees in place of the marks of their sums. None: it needs `telling`."""
     trees = [with_order(top, tree.EMPTY) for top in trees_of(contest.merged) if sums_in([top])]
-    if contest.keeps_cells or sums_in(trees) <= mark_trees.marks_max(paged_in(trees[0]).fanout):
+    if contest.keeps_elements or sums_in(trees) <= mark_trees.marks_max(paged_in(trees[0]).fanout):
         return None
     return contest.others, encode_record(Record(contest.merged.clock, [], tuple(trees)))
 
@@ -64,7 +64,7 @@ def reset_of(sent: Record, told: Context, copies: list[Record]) -> Record:
 
 
 def _may_have_sums(rows: Rows) -> bool:
-    """This decodes a whole leaf as one array, which is much faster than making its cells."""
+    """This decodes a whole leaf as one array, which is much faster than making its elements."""
     try:
         _decode_assigned(b"".join([b"\xdd", len(rows).to_bytes(4, "big"), *[row[1] for row in rows]]))
     except msgspec.DecodeError:
@@ -73,21 +73,21 @@ def _may_have_sums(rows: Rows) -> bool:
 
 
 def telling(pages: PageSet, contest: Contest) -> Divided[Told]:
-    """What `told` makes of the record with all its cells. Raises `PagesMissing`."""
+    """What `told` makes of the record with all its elements. Raises `PagesMissing`."""
     merged, others, trees = contest.merged, contest.others, trees_of(contest.merged)
     clock, marks = merged.clock, list(others.marks)
-    if contest.keeps_cells:
-        clock = before_each([cell for cell in merged.cells if not can_be_paged(cell.name)], clock)
+    if contest.keeps_elements:
+        clock = before_each([element for element in merged.elements if not can_be_paged(element.name)], clock)
     wanted = min(len(marks) + sums_in(trees), CONTEXT_MARKS_MAX)
     leaves = size_bytes = 0
     for top in trees:
         for rows in tree.leaves(pages, paged_in(top).root, tree.EMPTY, lambda _: True):
-            if contest.keeps_cells:
-                clock = before_each([cell for row in rows for cell in cells_in(row)], clock)
+            if contest.keeps_elements:
+                clock = before_each([element for row in rows for element in elements_in(row)], clock)
             elif len(marks) >= wanted:
                 break
             elif _may_have_sums(rows):
-                marks += marks_for([cell for row in rows for cell in cells_in(row)])
+                marks += marks_for([element for row in rows for element in elements_in(row)])
             leaves, size_bytes = leaves + 1, size_bytes + sum([len(row[0]) + len(row[1]) for row in rows])
             if leaves >= paged_in(top).fanout or size_bytes > _BYTES_PER_STEP:
                 leaves = size_bytes = 0

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from quorate.node.leases.takes import Span
 
 
-class Rehearsal:
+class IncrementalWrite:
     """It is only a cache: a write that meets another record or has another actor does all the work itself."""
 
     def __init__(
@@ -38,7 +38,7 @@ class Rehearsal:
         base = self.base
         if base is None or record is None:
             return base is record
-        if (base.clock, base.cells) != (record.clock, record.cells):
+        if (base.clock, base.elements) != (record.clock, record.elements):
             return False
         # Each attempt at writing an expired register first makes a tombstone, with a time of its own.
         is_deleted = self._linear and all(one.kind == TOMBSTONE for one in (*base.siblings, *record.siblings))
@@ -54,7 +54,7 @@ class Rehearsal:
 class Unrehearsed(Exception):
     """A long write can be repeated when this rehearsal has been finished."""
 
-    def __init__(self, rehearsal: Rehearsal, rules: Rules) -> None:
+    def __init__(self, rehearsal: IncrementalWrite, rules: Rules) -> None:
         super().__init__()
         self.rehearsal = rehearsal
         self.rules = rules

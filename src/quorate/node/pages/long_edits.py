@@ -9,7 +9,7 @@ from operator import attrgetter
 from typing import Final, TypeVar
 
 from quorate.base.steps import Divided
-from quorate.dynamo.versions.record_types import Cell, Cells
+from quorate.dynamo.versions.record_types import Element, Elements
 from quorate.node.pages import layout, tree
 from quorate.node.pages.layout import Named, paged_in
 from quorate.node.pages.page_set import PageSet, Row
@@ -25,9 +25,9 @@ def scattered_per_step(fanout: int) -> int:
     return 4 * fanout
 
 
-def built_in_steps(pages: PageSet, cells: Cells, fanout: int) -> Divided[Cell | None]:
+def built_in_steps(pages: PageSet, elements: Elements, fanout: int) -> Divided[Element | None]:
     """As `layout.built`."""
-    edit, members = LongEdit(pages, None, fanout), groupby(cells, attrgetter("name"))
+    edit, members = LongEdit(pages, None, fanout), groupby(elements, attrgetter("name"))
     while named := {name: tuple(group) for name, group in islice(members, fanout * fanout)}:
         yield from edit.change({}, named)
     yield from edit.settle()
@@ -38,7 +38,7 @@ class LongEdit:
     """Changes come in the order of their names. Those of the order by score are collected, and then made in their own
     order, so that each of its pages is rewritten about once. Every method may raise `PagesMissing`."""
 
-    def __init__(self, pages: PageSet, top: Cell | None, fanout: int) -> None:
+    def __init__(self, pages: PageSet, top: Element | None, fanout: int) -> None:
         self.top = top
         """Stands for the tree. It is complete after `settle`."""
         self._pages = pages

@@ -1,7 +1,8 @@
 """Works out a write of many members in steps, between which the node serves other requests.
 
 Each step is an ordinary write of some members, on the result of the step before. All steps have the same dot and time,
-so together they are one event. Nothing is visible until the write itself runs and finds the result (`Rehearsal`).
+so together they are one event. Nothing is visible until the write itself runs and finds the result
+(`IncrementalWrite`).
 """
 
 from __future__ import annotations
@@ -31,11 +32,11 @@ from quorate.node.crdt.changes import (
     continued_time,
 )
 from quorate.node.crdt.elements import EXPIRY, SORTED_SET
-from quorate.node.crdt.sums import mark_cells
+from quorate.node.crdt.sums import mark_elements
 from quorate.node.expiry.key_epochs import is_replaced_after
 from quorate.node.leases.taken_spans import hands_out, spans_removed
 from quorate.node.pages import layout
-from quorate.node.pages.incremental_write import Rehearsal
+from quorate.node.pages.incremental_write import IncrementalWrite
 from quorate.node.pages.long_edits import LongEdit, scattered_per_step
 from quorate.node.pages.merge import caught_up
 from quorate.node.pages.missing import PagesMissing
@@ -52,11 +53,11 @@ Steps = Iterator[list[bytes]]
 """Each step yields the roots that the next one needs."""
 
 
-def rehearsing(pages: PageSet, record: Record | None, rehearsal: Rehearsal, rules: Rules, fanout: int) -> Steps:
+def rehearsing(pages: PageSet, record: Record | None, rehearsal: IncrementalWrite, rules: Rules, fanout: int) -> Steps:
     """The steps that finish `rehearsal`, unless the write cannot be divided. They may raise `PagesMissing`."""
     if not fanout:
         return
-    roots = [] if record is None else layout.roots_of(record.cells)
+    roots = [] if record is None else layout.roots_of(record.elements)
     chunks = yield from _divided(rehearsal.changes, scattered_per_step(fanout), roots)
     base_clock = clock = {} if record is None else record.clock
     outcomes: list[Outcome] = [None] * len(rehearsal.changes)
@@ -75,15 +76,15 @@ def rehearsing(pages: PageSet, record: Record | None, rehearsal: Rehearsal, rule
             outcomes[place] = outcome
         if written is not None:  # With the old clock, the next step gets the same dot.
             result, clock = written, join(clock, written.clock)
-            record = Record(base_clock, written.siblings, written.cells)
-        yield [] if record is None else layout.roots_of(record.cells)
+            record = Record(base_clock, written.siblings, written.elements)
+        yield [] if record is None else layout.roots_of(record.elements)
     if result is not None:
-        rehearsal.result = yield from _with_order(order, Record(clock, result.siblings, result.cells))
+        rehearsal.result = yield from _with_order(order, Record(clock, result.siblings, result.elements))
     if chunks is not None:
         rehearsal.outcomes = outcomes
 
 
-def adapts(pages: PageSet, rehearsal: Rehearsal, record: Record | None, rules: Rules, fanout: int) -> bool:
+def adapts(pages: PageSet, rehearsal: IncrementalWrite, record: Record | None, rules: Rules, fanout: int) -> bool:
     """Make a finished rehearsal build on `record`, which has merged other writes since. They are concurrent with it.
 
     False: they have changed too much, have taken its dot, or have ended the collection that it continues.
@@ -108,27 +109,32 @@ def adapts(pages: PageSet, rehearsal: Rehearsal, record: Record | None, rules: R
 
 
 def _next_places(chunks: Iterator[list[int]], record: Record | None) -> list[int]:
-    marks = 0 if record is None else len(mark_cells(record.cells))
+    marks = 0 if record is None else len(mark_elements(record.elements))
     return [place for chunk in islice(chunks, 1 + marks // _MARKS_PER_CHUNK) for place in chunk]
 
 
 def _written(
-    pages: PageSet, record: Record | None, changes: tuple[Change, ...], rehearsal: Rehearsal, rules: Rules, fanout: int
+    pages: PageSet,
+    record: Record | None,
+    changes: tuple[Change, ...],
+    rehearsal: IncrementalWrite,
+    rules: Rules,
+    fanout: int,
 ) -> tuple[list[Outcome], Record | None]:
     """The outcomes of one step, and the record if it has changed."""
     write = RecordWrite(pages, record, changes, rehearsal.event, rules, fanout)
-    outcomes = write.cells.apply(changes)
-    result = write.result() if write.cells.changed else None
+    outcomes = write.elements.apply(changes)
+    result = write.result() if write.elements.changed else None
     if not rules.linear and hands_out(rehearsal.changes):
-        rehearsal.spans += spans_removed(write.cells.event, changes, outcomes)
+        rehearsal.spans += spans_removed(write.elements.event, changes, outcomes)
     return outcomes, result
 
 
 def _with_order(order: LongEdit, record: Record) -> Generator[list[bytes], None, Record]:
-    others = [cell for cell in record.cells if cell.name != SORTED_SET]
-    if not layout.is_paged(record) or len(others) == len(record.cells):
+    others = [element for element in record.elements if element.name != SORTED_SET]
+    if not layout.is_paged(record) or len(others) == len(record.elements):
         return record
-    order.top = next(cell for cell in record.cells if cell.name == SORTED_SET)
+    order.top = next(element for element in record.elements if element.name == SORTED_SET)
     for _ in order.settle():
         yield layout.roots_of(layout.joined(others, [order.top]))
     return Record(record.clock, record.siblings, layout.joined(others, [order.top]))

@@ -6,7 +6,7 @@ marks, which costs the same for any size. A write that removes single members ad
 Only merges read these trees. If one copy lacks a tree, its sums that the other copy has not seen get their marks from
 it (`node.crdt.marked_sums`). So in every record, all sums have the marks of all its trees.
 
-A tree of checkpoints merges like any cell, and the next one of its generation replaces it. A tree of resets must not
+A tree of checkpoints merges like any element, and the next one of its generation replaces it. A tree of resets must not
 be lost to a put that covers its dot without holding it, and no context can carry it. So it survives every merge, unless
 its actor has extended it, or it is older than the *floor*. The write that drops trees raises the floor, which is
 stored as a mark of no run. Tombstone collection needs no floor: it proves that the trees are unused (`collected`).
@@ -26,16 +26,26 @@ from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
 from quorate.base.errors import CallerError
-from quorate.base.limits import CELLS_BYTES_MAX
+from quorate.base.limits import ELEMENTS_BYTES_MAX
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import Actor, Cell, Cells, Dot, Mark, MarkTree, Record, Sum, VersionVector
+from quorate.dynamo.versions.record_types import (
+    Actor,
+    Dot,
+    Element,
+    Elements,
+    Mark,
+    MarkTree,
+    Record,
+    Sum,
+    VersionVector,
+)
 from quorate.dynamo.versions.version_vectors import covers, end_of_block
-from quorate.node.crdt.elements import MARK, cells_of
+from quorate.node.crdt.elements import MARK, elements_of
 from quorate.node.crdt.marked_sums import as_marked, with_mark
 from quorate.node.crdt.merge import place_of
-from quorate.node.crdt.sums import DELIVERY_MS, MARKS_KEPT_MS, REPAIR_MS, mark_cells, marks_in, run_of
+from quorate.node.crdt.sums import DELIVERY_MS, MARKS_KEPT_MS, REPAIR_MS, mark_elements, marks_in, run_of
 from quorate.node.pages import layout
 from quorate.node.pages.layout import Named, paged_in
 from quorate.node.pages.long_edits import LongEdit
@@ -67,26 +77,30 @@ def marks_max(fanout: int) -> int:
     return (fanout * fanout - 1) // 4
 
 
-def trees_in(cells: Cells) -> Cells:
-    """The cells that stand for trees of marks."""
-    marks = mark_cells(cells)
+def trees_in(elements: Elements) -> Elements:
+    """The elements that stand for trees of marks."""
+    marks = mark_elements(elements)
     end = len(marks)
     while end and type(marks[end - 1].value) is MarkTree:
         end -= 1
     return marks[end:]
 
 
-def without_trees(cells: Cells) -> Cells:
-    return tuple([cell for cell in cells if type(cell.value) is not MarkTree]) if trees_in(cells) else cells
+def without_trees(elements: Elements) -> Elements:
+    return (
+        tuple([element for element in elements if type(element.value) is not MarkTree])
+        if trees_in(elements)
+        else elements
+    )
 
 
-def is_kept_as_marks(top: Cell, count: int, held: Cells, cells: Cells) -> bool:
+def is_kept_as_marks(top: Element, count: int, held: Elements, elements: Elements) -> bool:
     """True if a write that needs `count` marks for the tree `top` keeps it, beside the trees that are `held`.
 
-    `cells`: those of the record.
+    `elements`: those of the record.
     """
     few = marks_max(paged_in(top).fanout)
-    return count > few and (len(held) < MANY_TREES or count + len(marks_in(cells)) > 4 * few)
+    return count > few and (len(held) < MANY_TREES or count + len(marks_in(elements)) > 4 * few)
 
 
 def require_room_for_trees(before: int, after: int) -> None:
@@ -95,17 +109,17 @@ def require_room_for_trees(before: int, after: int) -> None:
         raise CallerError(_TOO_MANY_TREES)
 
 
-def kept_as_marks(top: Cell, seen: VersionVector, dot: Dot, time: int, reset: bool) -> Cell:
+def kept_as_marks(top: Element, seen: VersionVector, dot: Dot, time: int, reset: bool) -> Element:
     """The marks of the event `dot` for those sums below `top` that `seen` covers."""
     name = _name(top.name, _RESETS, dot[1]) if reset else _name(top.name, _CHECKPOINTS, 0)
-    return Cell(name, *dot, time, MarkTree(replace(paged_in(top), order=b""), tuple(sorted(seen.items())), reset))
+    return Element(name, *dot, time, MarkTree(replace(paged_in(top), order=b""), tuple(sorted(seen.items())), reset))
 
 
-def of_other_copies(copies: Iterable[Record], dot: Dot, time: int) -> Cells:
+def of_other_copies(copies: Iterable[Record], dot: Dot, time: int) -> Elements:
     """The marks of the put `dot` for all sums in the trees of other nodes' `copies`."""
-    found: dict[bytes, Cell] = {}
+    found: dict[bytes, Element] = {}
     for copy in copies:
-        for top in copy.cells:
+        for top in copy.elements:
             paged = paged_in(top)
             seen = {actor: copy.clock.get(actor, 0) for actor, _, _ in paged.writers}
             # One put may get several trees of a type, so its counter cannot name them.
@@ -114,141 +128,145 @@ def of_other_copies(copies: Iterable[Record], dot: Dot, time: int) -> Cells:
     return _ordered(found.values())
 
 
-def with_new(held: Cells, new: Iterable[Cell], since: int) -> Cells:
+def with_new(held: Elements, new: Iterable[Element], since: int) -> Elements:
     """`new` trees have seen the whole collection, so they replace its checkpoints from the HLC time `since` on.
 
     Raises `CallerError`.
     """
     new = list(new)
-    replaced = [_name(_kind(cell), _CHECKPOINTS, 0) for cell in new]
-    trees = _ordered([*[cell for cell in held if cell.name not in replaced or cell.time < since], *new])
+    replaced = [_name(_kind(element), _CHECKPOINTS, 0) for element in new]
+    trees = _ordered([*[element for element in held if element.name not in replaced or element.time < since], *new])
     require_room_for_trees(len(held), len(trees))
     return trees
 
 
-def with_removals(pages: PageSet, held: Cells, marks: list[Mark], dot: Dot, time: int, fanout: int) -> Cells:
+def with_removals(pages: PageSet, held: Elements, marks: list[Mark], dot: Dot, time: int, fanout: int) -> Elements:
     """`held`, with these resets of members of one type in a tree of the actor."""
     kind = marks[0].name[:1]
-    own = [cell for cell in held if cell.actor == dot[0] and cell.name.startswith(_PREFIX + kind + _REMOVALS)]
+    own = [
+        element for element in held if element.actor == dot[0] and element.name.startswith(_PREFIX + kind + _REMOVALS)
+    ]
     is_full = len(held) >= MANY_TREES
     # A tree that grew for ever could never be dropped.
-    last = own[-1] if own and (is_full or _tree_in(own[-1]).tree.size_bytes < CELLS_BYTES_MAX) else None
+    last = own[-1] if own and (is_full or _tree_in(own[-1]).tree.size_bytes < ELEMENTS_BYTES_MAX) else None
     top, seen = (None, {}) if last is None else (_top(last), dict(_tree_in(last).seen))
     before = {} if top is None else layout.named(pages, top, sorted({mark.name for mark in marks}))
     after = dict(before)
     for mark in marks:
-        cell = Cell(mark.name, mark.actor, mark.counter, mark.time, Sum(mark.run, mark.amount))
-        cells = after.get(mark.name, ())
-        if all(run_of(one) != run_of(cell) or one.counter < cell.counter for one in cells):
-            after[mark.name] = _ordered([*[one for one in cells if run_of(one) != run_of(cell)], cell])
+        element = Element(mark.name, mark.actor, mark.counter, mark.time, Sum(mark.run, mark.amount))
+        elements = after.get(mark.name, ())
+        if all(run_of(one) != run_of(element) or one.counter < element.counter for one in elements):
+            after[mark.name] = _ordered([*[one for one in elements if run_of(one) != run_of(element)], element])
         seen[mark.actor] = max(mark.counter, seen.get(mark.actor, 0))
     # The edits of the order by score are never made.
     top = LongEdit(pages, None, fanout).postponing(lambda: layout.changed(pages, top, before, after, fanout))
     assert top is not None, "it has the new marks"
     name = _name(kind, _REMOVALS, dot[1]) if last is None else last.name
     tree = replace(kept_as_marks(top, seen, dot, time, True), name=name)
-    return _ordered([*[cell for cell in held if cell is not last], tree])
+    return _ordered([*[element for element in held if element is not last], tree])
 
 
-def without_old(held: Cells, now_ms: int, in_touch_ms: int | None) -> tuple[Cells, list[Mark]]:
+def without_old(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[Elements, list[Mark]]:
     """The trees that a write keeps, and the new floor if it drops any.
 
     `in_touch_ms`: for how long all replicas have been reachable. None: one may be cut off, and continue any run.
     """
     if in_touch_ms is None:
         return held, []
-    count, size_bytes, floor = len(held), sum([_tree_in(cell).tree.size_bytes for cell in held]), 0
-    for cell in sorted(held, key=lambda cell: cell.time):
-        age_ms = now_ms - (cell.time >> LOGICAL_BITS)
+    count, size_bytes, floor = len(held), sum([_tree_in(element).tree.size_bytes for element in held]), 0
+    for element in sorted(held, key=lambda element: element.time):
+        age_ms = now_ms - (element.time >> LOGICAL_BITS)
         if not (
             (age_ms > MARKS_KEPT_MS and in_touch_ms >= REPAIR_MS)
-            or (min(age_ms, in_touch_ms) > LARGE_TREES_KEPT_MS and size_bytes > CELLS_BYTES_MAX)
+            or (min(age_ms, in_touch_ms) > LARGE_TREES_KEPT_MS and size_bytes > ELEMENTS_BYTES_MAX)
             or (age_ms > DELIVERY_MS and in_touch_ms >= min(age_ms, _CATCH_UP_MS) and count > MANY_TREES // 2)
         ):
             break
-        count, size_bytes, floor = count - 1, size_bytes - _tree_in(cell).tree.size_bytes, cell.time
+        count, size_bytes, floor = count - 1, size_bytes - _tree_in(element).tree.size_bytes, element.time
     if not floor:
         return held, []
     # As a checkpoint that never expires, it counts for no reader.
-    return tuple([cell for cell in held if cell.time > floor]), [Mark(b"", ACTOR_MAX, 0, floor, COUNT_MAX, 0, False)]
+    return tuple([element for element in held if element.time > floor]), [
+        Mark(b"", ACTOR_MAX, 0, floor, COUNT_MAX, 0, False)
+    ]
 
 
-def collected(cells: Cells, horizon_ms: int) -> Cells:
-    """`cells` without the trees from before `horizon_ms` that no merge needs, if all copies of the key are equal.
+def collected(elements: Elements, horizon_ms: int) -> Elements:
+    """`elements` without the trees from before `horizon_ms` that no merge needs, if all copies of the key are equal.
 
     No copy then holds a run that a reset has removed, so none can continue it. Checkpoints stay with their collection.
     A tree that returns from a replica which has missed this marks nothing. The same object if no tree goes.
     """
-    if not layout.are_paged(cells):
-        return cells
-    kinds = [cell.name for cell in cells if layout.can_be_paged(cell.name)]
+    if not layout.are_paged(elements):
+        return elements
+    kinds = [element.name for element in elements if layout.can_be_paged(element.name)]
     spare = {
-        cell
-        for cell in trees_in(cells)
-        if cell.time >> LOGICAL_BITS < horizon_ms and (_tree_in(cell).reset or _kind(cell) not in kinds)
+        element
+        for element in trees_in(elements)
+        if element.time >> LOGICAL_BITS < horizon_ms and (_tree_in(element).reset or _kind(element) not in kinds)
     }
-    return tuple([cell for cell in cells if cell not in spare]) if spare else cells
+    return tuple([element for element in elements if element not in spare]) if spare else elements
 
 
-def synced_trees(left: Record, right: Record, cells: Cells) -> Cells:
-    """The trees of the merge of two records. `cells`: its other marks."""
-    mine, theirs = trees_in(left.cells), trees_in(right.cells)
+def synced_trees(left: Record, right: Record, elements: Elements) -> Elements:
+    """The trees of the merge of two records. `elements`: its other marks."""
+    mine, theirs = trees_in(left.elements), trees_in(right.elements)
     if mine == theirs:
         return mine
-    floor = max([mark.counter for mark in marks_in(cells) if mark.actor == ACTOR_MAX], default=0)
-    standing: dict[tuple[bytes, Actor, int], Cell] = {}
+    floor = max([mark.counter for mark in marks_in(elements) if mark.actor == ACTOR_MAX], default=0)
+    standing: dict[tuple[bytes, Actor, int], Element] = {}
     for own, others, clock in ((mine, theirs, right.clock), (theirs, mine, left.clock)):
-        for cell in own:
-            reset = _tree_in(cell).reset
-            if cell in others or (cell.time > floor if reset else clock.get(cell.actor, 0) < cell.counter):
-                place = (cell.name, cell.actor, 0 if reset else cell.counter)
-                standing[place] = max(cell, standing.get(place, cell), key=_version)
+        for element in own:
+            reset = _tree_in(element).reset
+            if element in others or (element.time > floor if reset else clock.get(element.actor, 0) < element.counter):
+                place = (element.name, element.actor, 0 if reset else element.counter)
+                standing[place] = max(element, standing.get(place, element), key=_version)
     return _ordered(standing.values())
 
 
-def marked(pages: PageSet, members: Named, trees: Cells, known: VersionVector) -> Named:
+def marked(pages: PageSet, members: Named, trees: Elements, known: VersionVector) -> Named:
     """Those `members` that get marks from `trees`, with them. A copy with these trees has the clock `known`."""
     result: Named = {}
-    for cell in trees:
-        tree, kind = _tree_in(cell), _kind(cell)
+    for element in trees:
+        tree, kind = _tree_in(element), _kind(element)
         seen = dict(tree.seen)
-        names = [name for name, cells in members.items() if name[:1] == kind and _continues(cells, seen, known)]
-        for name, earlier in layout.named(pages, _top(cell), names).items():
-            cells = result.get(name, members[name])
+        names = [name for name, elements in members.items() if name[:1] == kind and _continues(elements, seen, known)]
+        for name, earlier in layout.named(pages, _top(element), names).items():
+            elements = result.get(name, members[name])
             for one in earlier:
                 if covers(seen, *one.dot):
-                    cells = tuple([with_mark(now, one, tree.reset) for now in cells])
-            result[name] = cells
+                    elements = tuple([with_mark(now, one, tree.reset) for now in elements])
+            result[name] = elements
     return result
 
 
-def paired_roots(before: Cells, now: Cells) -> list[tuple[bytes, bytes, bytes]] | None:
+def paired_roots(before: Elements, now: Elements) -> list[tuple[bytes, bytes, bytes]] | None:
     """The type of each tree, with its roots before and now. None: `now` are not just later versions of `before`."""
-    if [_series(cell) for cell in before] != [_series(cell) for cell in now]:
+    if [_series(element) for element in before] != [_series(element) for element in now]:
         return None
     return [
         (_kind(old), _tree_in(old).tree.root, _tree_in(new).tree.root) for old, new in zip(before, now, strict=True)
     ]
 
 
-def first_removed(trees: Cells, kind: bytes) -> bytes:
+def first_removed(trees: Elements, kind: bytes) -> bytes:
     """The root of the first collection of this type that a reset has kept; empty: there is none."""
-    resets = [cell for cell in trees if cell.name.startswith(_PREFIX + kind + _RESETS)]
-    return _tree_in(min(resets, key=lambda cell: cell.time)).tree.root if resets else b""
+    resets = [element for element in trees if element.name.startswith(_PREFIX + kind + _RESETS)]
+    return _tree_in(min(resets, key=lambda element: element.time)).tree.root if resets else b""
 
 
-def has_ended(mark: Mark, values: Cells) -> bool:
+def has_ended(mark: Mark, values: Elements) -> bool:
     """True if the run of `mark` is not among `values`."""
-    runs = [run_of(cell) for cell in cells_of(values, mark.name) if as_marked(cell.value) is not None]
+    runs = [run_of(element) for element in elements_of(values, mark.name) if as_marked(element.value) is not None]
     return (mark.name, mark.actor, mark.run) not in runs
 
 
-def _continues(cells: Cells, seen: VersionVector, known: VersionVector) -> bool:
-    """True if a cell that `known` lacks is a sum whose run began within `seen`."""
-    for cell in cells:
-        if cell.actor in seen and known.get(cell.actor, 0) < cell.counter:
-            value = as_marked(cell.value)
-            if value is not None and value.run <= end_of_block(seen[cell.actor]):
+def _continues(elements: Elements, seen: VersionVector, known: VersionVector) -> bool:
+    """True if an element that `known` lacks is a sum whose run began within `seen`."""
+    for element in elements:
+        if element.actor in seen and known.get(element.actor, 0) < element.counter:
+            value = as_marked(element.value)
+            if value is not None and value.run <= end_of_block(seen[element.actor]):
                 return True
     return False
 
@@ -257,26 +275,26 @@ def _name(kind: bytes, purpose: bytes, counter: int) -> bytes:
     return _PREFIX + kind + purpose + counter.to_bytes(8, "big")
 
 
-def _kind(cell: Cell) -> bytes:
-    return cell.name[len(_PREFIX) : len(_PREFIX) + 1]
+def _kind(element: Element) -> bytes:
+    return element.name[len(_PREFIX) : len(_PREFIX) + 1]
 
 
-def _series(cell: Cell) -> tuple[bytes, Actor]:
-    return cell.name, cell.actor if _tree_in(cell).reset else 0
+def _series(element: Element) -> tuple[bytes, Actor]:
+    return element.name, element.actor if _tree_in(element).reset else 0
 
 
-def _version(cell: Cell) -> tuple[int, int, bytes]:
-    return cell.counter, cell.time, _tree_in(cell).tree.root
+def _version(element: Element) -> tuple[int, int, bytes]:
+    return element.counter, element.time, _tree_in(element).tree.root
 
 
-def _tree_in(cell: Cell) -> MarkTree:
-    assert isinstance(cell.value, MarkTree), "the cell stands for a tree of marks"
-    return cell.value
+def _tree_in(element: Element) -> MarkTree:
+    assert isinstance(element.value, MarkTree), "the cell stands for a tree of marks"
+    return element.value
 
 
-def _top(cell: Cell) -> Cell:
-    return Cell(_kind(cell), cell.actor, cell.counter, cell.time, _tree_in(cell).tree)
+def _top(element: Element) -> Element:
+    return Element(_kind(element), element.actor, element.counter, element.time, _tree_in(element).tree)
 
 
-def _ordered(cells: Iterable[Cell]) -> Cells:
-    return tuple(sorted(cells, key=place_of))
+def _ordered(elements: Iterable[Element]) -> Elements:
+    return tuple(sorted(elements, key=place_of))

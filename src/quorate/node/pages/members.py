@@ -1,6 +1,6 @@
 """A collection as commands read it: by name and by position, whether it is paged or not.
 
-Names include the byte of their type. Concurrent writes may have left several cells for one member.
+Names include the byte of their type. Concurrent writes may have left several elements for one member.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ from operator import attrgetter
 from typing import Final
 
 from quorate.base.errors import CallerError
-from quorate.base.limits import CELLS_BYTES_MAX, CELLS_MAX, COLLECTION_READ_BYTES_MAX
+from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX
 from quorate.dynamo.quorum.requests import Collection
-from quorate.dynamo.versions.record_types import Cell, Cells, Paged
-from quorate.node.crdt.elements import LIST, STREAM, cells_of
+from quorate.dynamo.versions.record_types import Element, Elements, Paged
+from quorate.node.crdt.elements import LIST, STREAM, elements_of
 from quorate.node.crdt.marked_sums import without_expired
 from quorate.node.crdt.sums import without_marked
 from quorate.node.pages import layout, tree
-from quorate.node.pages.layout import cells_in, paged_in
+from quorate.node.pages.layout import elements_in, paged_in
 from quorate.node.pages.page_set import PageSet, Row
 from quorate.node.pages.selections import Selection, selected
 
@@ -27,19 +27,20 @@ _CHUNK_MEMBERS_MIN: Final = 32
 _CHUNK_MEMBERS_MAX: Final = 4_096
 _CHUNK_BYTES: Final = 1 << 20
 TOO_MUCH: Final = f"a command reads at most {COLLECTION_READ_BYTES_MAX} bytes of collections; scan, or read a range"
-ONE_VALUE_BYTES_MAX: Final = CELLS_BYTES_MAX + layout.SCORE_BYTES * CELLS_MAX
+ONE_VALUE_BYTES_MAX: Final = ELEMENTS_BYTES_MAX + layout.SCORE_BYTES * ELEMENTS_MAX
 """As much as an unpaged collection can hold, whose limit does not count scores."""
 TOO_LARGE_FOR_ONE_VALUE: Final = (
-    f"a collection of more than {CELLS_MAX} members or {ONE_VALUE_BYTES_MAX} bytes cannot be read, copied or renamed "
+    f"a collection of more than {ELEMENTS_MAX} members or {ONE_VALUE_BYTES_MAX} bytes cannot be read, copied or"
+    " renamed "
     "as one value; scan it, or use `quorate export`"
 )
 
 
 class Members:
-    """Those whose cells are all in memory."""
+    """Those whose elements are all in memory."""
 
-    def __init__(self, cells: Cells = ()) -> None:
-        self.cells = cells
+    def __init__(self, elements: Elements = ()) -> None:
+        self.elements = elements
         """Empty if they are paged."""
         self._starts: Sequence[int] | None = None
 
@@ -47,25 +48,25 @@ class Members:
         return len(self._member_starts()) - 1
 
     def __bool__(self) -> bool:
-        return bool(self.cells)
+        return bool(self.elements)
 
-    def named(self, name: bytes) -> Cells:
-        return cells_of(self.cells, name)
+    def named(self, name: bytes) -> Elements:
+        return elements_of(self.elements, name)
 
-    def all_named(self, names: Sequence[bytes]) -> list[Cells]:
-        return [cells_of(self.cells, name) for name in names]
+    def all_named(self, names: Sequence[bytes]) -> list[Elements]:
+        return [elements_of(self.elements, name) for name in names]
 
     def index(self, name: bytes) -> int:
         """How many members have a smaller name."""
-        return bisect_left(self._member_starts(), bisect_left(self.cells, name, key=_name))
+        return bisect_left(self._member_starts(), bisect_left(self.elements, name, key=_name))
 
-    def slice(self, begin: int, end: int) -> Cells:
-        """The cells of the members with 0 ≤ begin ≤ index < end."""
+    def slice(self, begin: int, end: int) -> Elements:
+        """The elements of the members with 0 ≤ begin ≤ index < end."""
         starts = self._member_starts()
-        return self.cells[starts[min(begin, len(starts) - 1)] : starts[min(max(begin, end), len(starts) - 1)]]
+        return self.elements[starts[min(begin, len(starts) - 1)] : starts[min(max(begin, end), len(starts) - 1)]]
 
-    def between(self, low: bytes, high: bytes, limit: int = -1, reverse: bool = False) -> Cells:
-        """The cells of the first `limit` members with low ≤ name < high, or of the last ones, the last first."""
+    def between(self, low: bytes, high: bytes, limit: int = -1, reverse: bool = False) -> Elements:
+        """The elements of the first `limit` members with low ≤ name < high, or of the last ones, the last first."""
         begin, end = self.index(low), self.index(high)
         if 0 <= limit < end - begin:
             begin, end = (end - limit, end) if reverse else (begin, begin + limit)
@@ -73,10 +74,10 @@ class Members:
 
     def chunk_members(self) -> int:
         """How many members to read in one turn of the event loop."""
-        return max(_CHUNK_MEMBERS_MAX, len(self.cells))
+        return max(_CHUNK_MEMBERS_MAX, len(self.elements))
 
-    def each(self, reverse: bool = False) -> Iterator[Cell]:
-        """All cells. Pages are read only as far as the caller goes."""
+    def each(self, reverse: bool = False) -> Iterator[Element]:
+        """All elements. Pages are read only as far as the caller goes."""
         count, done, size = len(self), 0, _CHUNK_MEMBERS_MIN
         while done < count:
             size = min(size, self.chunk_members(), count - done)
@@ -84,14 +85,18 @@ class Members:
             done, size = done + size, 2 * size
 
     def _member_starts(self) -> Sequence[int]:
-        """Where the cells of each member begin, and where the last end."""
+        """Where the elements of each member begin, and where the last end."""
         if self._starts is None:
-            cells = self.cells
-            if not cells or cells[0].name[:1] in (LIST, STREAM) or len(set(map(_name, cells))) == len(cells):
-                self._starts = range(len(cells) + 1)
+            elements = self.elements
+            if (
+                not elements
+                or elements[0].name[:1] in (LIST, STREAM)
+                or len(set(map(_name, elements))) == len(elements)
+            ):
+                self._starts = range(len(elements) + 1)
             else:
-                starts = [at for at in range(1, len(cells)) if cells[at].name != cells[at - 1].name]
-                self._starts = [0, *starts, len(cells)]
+                starts = [at for at in range(1, len(elements)) if elements[at].name != elements[at - 1].name]
+                self._starts = [0, *starts, len(elements)]
         return self._starts
 
 
@@ -101,7 +106,7 @@ class PagedMembers(Members):
     def __init__(self, pages: PageSet, collection: Collection) -> None:
         super().__init__()
         self.pages = pages
-        self._top = collection.cells[0]
+        self._top = collection.elements[0]
         self._hidden_before = collection.hidden_before
         self._marks = {(mark.name, mark.actor, mark.run): mark for mark in collection.marks}
         self._shown: Paged | None = None
@@ -111,12 +116,12 @@ class PagedMembers(Members):
         """The trees of what readers see. Nearly always they are the stored ones."""
         if self._shown is None:
             pages, stored = self.pages, paged_in(self._top)
-            top: Cell | None = self._top
+            top: Element | None = self._top
             if self._hidden_before:
                 top = selected(pages, self._top, Selection(self._hidden_before))
             if top is not None and self._marks:
                 before = layout.named(pages, top, sorted({run[0] for run in self._marks}))
-                after = {name: without_marked(cells, self._marks) for name, cells in before.items()}
+                after = {name: without_marked(elements, self._marks) for name, elements in before.items()}
                 top = layout.changed(pages, top, before, after, stored.fanout)
             self._shown = Paged(tree.EMPTY, tree.EMPTY, 0, 0, 0, (), stored.fanout) if top is None else paged_in(top)
         return self._shown
@@ -127,24 +132,24 @@ class PagedMembers(Members):
     def __bool__(self) -> bool:
         return True
 
-    def named(self, name: bytes) -> Cells:
+    def named(self, name: bytes) -> Elements:
         return self._live(tree.find(self.pages, paged_in(self._top).root, name))
 
-    def all_named(self, names: Sequence[bytes]) -> list[Cells]:
+    def all_named(self, names: Sequence[bytes]) -> list[Elements]:
         rows = tree.find_all(self.pages, paged_in(self._top).root, names)
         found = {row[0]: self._live(row) for row in bounded(iter(rows.values()))}
         return [found.get(name, ()) for name in names]
 
-    def _live(self, row: Row | None) -> Cells:
-        cells = () if row is None else cells_in(row)
-        return without_marked(without_expired(cells, self._hidden_before), self._marks)
+    def _live(self, row: Row | None) -> Elements:
+        elements = () if row is None else elements_in(row)
+        return without_marked(without_expired(elements, self._hidden_before), self._marks)
 
     def index(self, name: bytes) -> int:
         return tree.index(self.pages, self.shown.root, name)
 
-    def slice(self, begin: int, end: int) -> Cells:
+    def slice(self, begin: int, end: int) -> Elements:
         rows = bounded(tree.between(self.pages, self.shown.root, begin, end))
-        return tuple([cell for row in rows for cell in cells_in(row)])
+        return tuple([element for row in rows for element in elements_in(row)])
 
     def chunk_members(self) -> int:
         stored = paged_in(self._top)

@@ -11,27 +11,27 @@ from itertools import chain, islice
 from typing import Final, NamedTuple
 
 from quorate.dynamo.versions.dotted_version_vectors import context_of, sync
-from quorate.dynamo.versions.record_types import Cell, Cells, Record, VersionVector
-from quorate.node.crdt.merge import sync_cells
+from quorate.dynamo.versions.record_types import Element, Elements, Record, VersionVector
+from quorate.node.crdt.merge import sync_elements
 from quorate.node.pages import layout, mark_trees, tree
 from quorate.node.pages.adoption import is_builder
-from quorate.node.pages.layout import Named, cells_in, is_paged, paged_in
+from quorate.node.pages.layout import Named, elements_in, is_paged, paged_in
 from quorate.node.pages.long_edits import LongEdit, scattered_per_step
 from quorate.node.pages.page_set import PageSet
 
 SHORT_MERGE_STEPS: Final = 2
 """A merge with more must not run in one turn of the event loop."""
 
-Trees = dict[bytes, Cell]
-"""Type → the cell that stands for its tree."""
+Trees = dict[bytes, Element]
+"""Type → the element that stands for its tree."""
 _Changes = Iterator[tuple[Named, Named]]
-"""For each step, the cells before and after."""
+"""For each step, the elements before and after."""
 
 
 class _Side(NamedTuple):
     clock: VersionVector
     trees: Trees
-    new_marks: Cells = ()
+    new_marks: Elements = ()
     """The trees of marks that this side gets from the other."""
 
     @property
@@ -61,7 +61,7 @@ class Merge(NamedTuple):
 def synced(pages: PageSet, left: Record, right: Record, earlier: Merge | None = None) -> Record:
     """The very object `left`, or else `right`, if the result equals it. Raises `PagesMissing`.
 
-    Copies with the same cells must end with the same bytes, so the result is paged if either side is.
+    Copies with the same elements must end with the same bytes, so the result is paged if either side is.
     """
     if not is_paged(left) and not is_paged(right):
         return sync(left, right)
@@ -92,9 +92,9 @@ def caught_up(pages: PageSet, record: Record, result: Record, base: Record, fano
 def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) -> Generator[list[bytes], None, Merge]:
     """The steps of `synced`, if a side is paged. Each yields the roots that the next one needs."""
     fanout = min([layout.fanout_of(side) for side in (left, right) if is_paged(side)])
-    head, (left_cells, right_cells), sides = _head_and_sides(pages, left, right, fanout)
+    head, (left_elements, right_elements), sides = _head_and_sides(pages, left, right, fanout)
     mine, theirs = sides[0].trees, sides[1].trees
-    needed = [*sides[0].roots, *sides[1].roots, *layout.roots_of(mark_trees.trees_in(head.cells))]
+    needed = [*sides[0].roots, *sides[1].roots, *layout.roots_of(mark_trees.trees_in(head.elements))]
     earlier = _if_valid(earlier, sides, fanout)
     trees: Trees = {}
     for kind in sorted({*mine, *theirs}):
@@ -108,28 +108,33 @@ def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) 
             trees[kind] = edit.top
     same = [
         side
-        for side, cells, own in ((left, left_cells, mine), (right, right_cells, theirs))
-        if (head.clock, head.siblings, head.cells, trees) == (side.clock, side.siblings, cells, own)
+        for side, elements, own in ((left, left_elements, mine), (right, right_elements, theirs))
+        if (head.clock, head.siblings, head.elements, trees) == (side.clock, side.siblings, elements, own)
     ]
     if same:
         return Merge(max(same, key=is_paged), sides, trees)
-    return Merge(Record(head.clock, head.siblings, layout.joined(head.cells, trees.values())), sides, trees)
+    return Merge(Record(head.clock, head.siblings, layout.joined(head.elements, trees.values())), sides, trees)
 
 
 def _head_and_sides(
     pages: PageSet, left: Record, right: Record, fanout: int
-) -> tuple[Record, tuple[Cells, Cells], tuple[_Side, _Side]]:
-    """The merge of the cells that are never paged, those cells of each side, and the sides."""
-    (left_cells, mine), (right_cells, theirs) = [layout.split(pages, side.cells, fanout) for side in (left, right)]
+) -> tuple[Record, tuple[Elements, Elements], tuple[_Side, _Side]]:
+    """The merge of the elements that are never paged, those elements of each side, and the sides."""
+    (left_elements, mine), (right_elements, theirs) = [
+        layout.split(pages, side.elements, fanout) for side in (left, right)
+    ]
     head = sync(
-        Record(left.clock, left.siblings, mark_trees.without_trees(left_cells)),
-        Record(right.clock, right.siblings, mark_trees.without_trees(right_cells)),
+        Record(left.clock, left.siblings, mark_trees.without_trees(left_elements)),
+        Record(right.clock, right.siblings, mark_trees.without_trees(right_elements)),
     )
-    marks = mark_trees.synced_trees(left, right, head.cells)
+    marks = mark_trees.synced_trees(left, right, head.elements)
     if marks:
-        head = Record(head.clock, head.siblings, layout.joined(head.cells, marks))
-    new = [tuple([cell for cell in marks if cell not in mark_trees.trees_in(own)]) for own in (left_cells, right_cells)]
-    return head, (left_cells, right_cells), (_Side(left.clock, mine, new[0]), _Side(right.clock, theirs, new[1]))
+        head = Record(head.clock, head.siblings, layout.joined(head.elements, marks))
+    new = [
+        tuple([element for element in marks if element not in mark_trees.trees_in(own)])
+        for own in (left_elements, right_elements)
+    ]
+    return head, (left_elements, right_elements), (_Side(left.clock, mine, new[0]), _Side(right.clock, theirs, new[1]))
 
 
 def _roots(several: Iterable[Trees]) -> list[bytes]:
@@ -167,7 +172,7 @@ def _plan(
     fanout: int,
     earlier: Merge | None,
     sides: tuple[_Side, _Side],
-) -> tuple[Cell | None, _Changes]:
+) -> tuple[Element | None, _Changes]:
     """The tree to begin with, and its changes."""
     for one, rest in ((base, other), (other, base)):
         # One side was deleted, replaced or is new: no page has to be read.
@@ -185,20 +190,20 @@ def _plan(
             return None, _merged_again(pages, kind, {}, roots, sides, fanout)
     if kind not in base.trees:
         base, other = other, base
-    top: Cell | None = base.trees[kind]
+    top: Element | None = base.trees[kind]
     if paged_in(base.trees[kind]).fanout != fanout:
-        top = layout.built(pages, layout.cells_since(pages, base.trees[kind]), fanout)
+        top = layout.built(pages, layout.elements_since(pages, base.trees[kind]), fanout)
     return top, _differences(pages, kind, base, other, fanout)
 
 
 def _knows_all(side: _Side, owner: _Side, kind: bytes) -> bool:
-    """True if `side` has seen every cell in the tree of `owner`."""
+    """True if `side` has seen every element in the tree of `owner`."""
     writers = paged_in(owner.trees[kind]).writers if kind in owner.trees else ()
     return all(side.clock.get(actor, 0) >= owner.clock[actor] for actor, _, _ in writers)
 
 
 def _knows_none(side: _Side, owner: _Side, kind: bytes) -> bool:
-    """True if it has seen none of them. All cells of a builder are from its last event (`adoption`)."""
+    """True if it has seen none of them. All elements of a builder are from its last event (`adoption`)."""
     writers = paged_in(owner.trees[kind]).writers if kind in owner.trees else ()
     return all(side.clock.get(actor, 0) < (owner.clock[actor] if is_builder(actor) else 1) for actor, _, _ in writers)
 
@@ -209,7 +214,7 @@ def _differences(pages: PageSet, kind: bytes, base: _Side, other: _Side, fanout:
         before: Named = {}
         after: Named = {}
         for mine, theirs in step:
-            held, offered = cells_in(mine) if mine else (), cells_in(theirs) if theirs else ()
+            held, offered = elements_in(mine) if mine else (), elements_in(theirs) if theirs else ()
             name = (held or offered)[0].name
             before[name], after[name] = held, _standing(held, base.clock, offered, other.clock)
         yield before, _with_marks(pages, after, base, other)
@@ -248,8 +253,8 @@ def _with_marks(pages: PageSet, merged: Named, one: _Side, other: _Side) -> Name
     return merged
 
 
-def _standing(held: Cells, clock: VersionVector, offered: Cells, other_clock: VersionVector) -> Cells:
+def _standing(held: Elements, clock: VersionVector, offered: Elements, other_clock: VersionVector) -> Elements:
     if held and offered:
-        return sync_cells(Record(clock, [], held), Record(other_clock, [], offered))
+        return sync_elements(Record(clock, [], held), Record(other_clock, [], offered))
     known = other_clock if held else clock
-    return tuple([cell for cell in held or offered if known.get(cell.actor, 0) < cell.counter])
+    return tuple([element for element in held or offered if known.get(element.actor, 0) < element.counter])

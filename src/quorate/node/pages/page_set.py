@@ -12,8 +12,8 @@ from typing import Final
 import msgspec
 from xxhash import xxh3_128_digest
 
-from quorate.dynamo.versions.record_types import Cell
-from quorate.node.pages.incremental_write import Rehearsal
+from quorate.dynamo.versions.record_types import Element
+from quorate.node.pages.incremental_write import IncrementalWrite
 from quorate.node.pages.missing import PagesMissing
 
 Row = tuple[bytes, bytes, int, int, int]
@@ -22,8 +22,8 @@ that child's last key, the number of leaf rows below it, and their range of HLC 
 Rows = list[Row]
 Edit = tuple[int, int, bytes]
 """Where a part of an encoded page begins and ends, and the bytes that replace it."""
-Selected = tuple[Cell, Cell | None]
-"""The cells that stand for a tree, and for a selection from it (`selections`). None: that is empty."""
+Selected = tuple[Element, Element | None]
+"""The elements that stand for a tree, and for a selection from it (`selections`). None: that is empty."""
 Selections = dict[tuple[bytes, Hashable], Selected]
 """By type and `Selection`."""
 
@@ -171,7 +171,7 @@ class PageSet:
         """How often pages had to be fetched."""
         self.backlog: dict[bytes, Row | None] | None = None
         """While this is set, edits of a sorted set's order by score are only added to it (`long_edits`)."""
-        self.rehearsal: Rehearsal | None = None
+        self.rehearsal: IncrementalWrite | None = None
         """Of the write that is about to run."""
         self.rehearses = False
         """A long write of a register raises `Unrehearsed` if it has no rehearsal."""

@@ -1,9 +1,9 @@
-"""Writes of paged records. The rules for cells (`core.causality`) run on an *excerpt*, and know nothing of pages.
+"""Writes of paged records. The rules for elements (`core.causality`) run on an *excerpt*, and know nothing of pages.
 
-An excerpt is an ordinary record with the lifetime, the marks, and the cells that the write names. For all other cells
-of a type it has two *stand-ins*, as old as the oldest and the newest of them. So the rules see whether the key lives
-and which type it has, and what they do to the stand-ins is then done to the cells that these stand for.
-It has no trees of marks (`mark_trees`), because the sums already have their marks from those.
+An excerpt is an ordinary record with the lifetime, the marks, and the elements that the write names. For all other
+elements of a type it has two *stand-ins*, as old as the oldest and the newest of them. So the rules see whether the key
+lives and which type it has, and what they do to the stand-ins is then done to the elements that these stand for. It has
+no trees of marks (`mark_trees`), because the sums already have their marks from those.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from quorate.base.errors import CallerError
 from quorate.base.limits import PAGE_BYTES_MAX
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Cell, Cells, Lifetime, Mark, Paged, Record
+from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Element, Elements, Expiry, Mark, Paged, Record
 from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS, Rules
 from quorate.node.crdt.changes import ADD, ADOPT, ASSIGN, CLEAR, EXCHANGE, REMOVE, Change
-from quorate.node.crdt.elements import EXPIRY, LATEST, SORTED_SET, cells_of_type, value_cells
-from quorate.node.crdt.events import PILED_UP_MAX, CellEvent
-from quorate.node.crdt.sums import mark_cells, marks_in, may_drop_marks, require_room_for_marks
-from quorate.node.crdt.writes import CellWrite
-from quorate.node.expiry.key_epochs import generation_of
+from quorate.node.crdt.elements import EXPIRY, LATEST, SORTED_SET, elements_of_type, value_elements
+from quorate.node.crdt.events import PILED_UP_MAX, ElementEvent
+from quorate.node.crdt.sums import mark_elements, marks_in, may_drop_marks, require_room_for_marks
+from quorate.node.crdt.writes import ElementWrite
+from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.pages import adoption, layout, mark_trees, tree
 from quorate.node.pages.layout import Named, can_be_paged, hidden_before, is_paged, paged_in
 from quorate.node.pages.long_edits import scattered_per_step
@@ -33,22 +33,22 @@ from quorate.node.pages.selections import Selection, foreign_sums, of_foreign_su
 
 _name: Final = attrgetter("name")
 _SMALL: Final = 256
-"""A cell with more bytes counts as several."""
+"""An element with more bytes counts as several."""
 
 
 def paged_if_large(pages: PageSet, record: Record, fanout: int, changes: Iterable[Change] | None = None) -> Record:
     """`changes`: all that is new in a record that was small before. `fanout` 0: it stays as it is."""
-    if not fanout or len(record.cells) < 3 or is_paged(record):
+    if not fanout or len(record.elements) < 3 or is_paged(record):
         return record
-    cells_max = fanout * fanout // 8  # 128, unless a test has chosen small pages.
-    if len(record.cells) <= cells_max:
+    elements_max = fanout * fanout // 8  # 128, unless a test has chosen small pages.
+    if len(record.elements) <= elements_max:
         # Adding up all sizes would slow down every write of a small collection.
         if changes is not None and not any(map(_is_large, changes)):
             return record
-        if layout.size_of(record.cells) <= cells_max * _SMALL:
+        if layout.size_of(record.elements) <= elements_max * _SMALL:
             return record
     known = len(pages.made)
-    others, trees = layout.split(pages, record.cells, fanout)
+    others, trees = layout.split(pages, record.elements, fanout)
     refuse_oversized_pages(pages, known)
     return Record(record.clock, record.siblings, layout.joined(others, trees.values())) if trees else record
 
@@ -65,8 +65,8 @@ def refuse_oversized_pages(pages: PageSet, known: int) -> None:
             raise CallerError(f"these members would make a page of more than {PAGE_BYTES_MAX} bytes; use other names")
 
 
-class Excerpt:
-    """Of one record, or of several copies of a key. Then it also has the first cells in which they differ, and the
+class PartialRecord:
+    """Of one record, or of several copies of a key. Then it also has the first elements in which they differ, and the
     stand-ins of all copies are those of the first."""
 
     def __init__(
@@ -83,14 +83,14 @@ class Excerpt:
         self._now_ms = now_ms
         self._actor = actor
         self._rules = rules
-        self._cells = records[0].cells
-        self._mark_trees: Cells = ()
-        self._staying_marks: Cells = ()
+        self._elements = records[0].elements
+        self._mark_trees: Elements = ()
+        self._staying_marks: Elements = ()
         self._floor: list[Mark] = []
         self._fanout = 0
-        self._trees: dict[bytes, Cell] = {}
+        self._trees: dict[bytes, Element] = {}
         self._named: dict[bytes, Named] = {}
-        self._stand_ins: dict[bytes, Cells] = {}
+        self._stand_ins: dict[bytes, Elements] = {}
         self._is_plain = False
         self.records: list[Record] = []
         """The excerpt of each."""
@@ -106,15 +106,15 @@ class Excerpt:
 
     def _cut_plain(self, record: Record, changes: list[Change]) -> None:
         """A shortcut for `_cut`: there is one tree, and neither marks nor times play a part."""
-        head, top = self._cells
+        head, top = self._elements
         kind, paged, names = top.name, paged_in(top), {change.name for change in changes}
         named = layout.named(self._pages, top, names if len(names) == 1 else sorted(names))
         self._is_plain, self._fanout = True, paged.fanout
         self._trees[kind], self._named[kind] = top, named
         self._stand_ins[kind] = stand_ins = self._stand_ins_for(top, names, False)
         shown = list(stand_ins)
-        for cells in named.values():
-            shown += cells
+        for elements in named.values():
+            shown += elements
         shown.sort(key=_name)
         self.records.append(Record(record.clock, record.siblings, (head, *shown)))
         self.size_bytes = layout.size_of(shown)
@@ -122,11 +122,11 @@ class Excerpt:
 
     def _cut(self, records: Sequence[Record], wanted: list[Change]) -> None:
         pages, actor, now_ms, rules = self._pages, self._actor, self._now_ms, self._rules
-        self._mark_trees = mark_trees.trees_in(self._cells)
+        self._mark_trees = mark_trees.trees_in(self._elements)
         if held := self._mark_trees:
             self._staying_marks, self._floor = mark_trees.without_old(held, now_ms, rules.in_touch_ms(now_ms))
         self._fanout = layout.fanout_of(next(record for record in records if is_paged(record)))
-        parts = [layout.split(pages, record.cells, self._fanout) for record in records]
+        parts = [layout.split(pages, record.elements, self._fanout) for record in records]
         self._trees = parts[0][1]
         names = self._names(records, [trees for _, trees in parts], wanted, actor, rules)
         for kind, top in self._trees.items():
@@ -139,14 +139,14 @@ class Excerpt:
             names.update(marked)
         exact = len(records) > 1 or not _is_regular(records[0], now_ms)
         self._stand_ins = {kind: self._stand_ins_for(top, names, exact) for kind, top in self._trees.items()}
-        stand_ins = [cell for cells in self._stand_ins.values() for cell in cells]
+        stand_ins = [element for elements in self._stand_ins.values() for element in elements]
         for record, (others, trees) in zip(records, parts, strict=True):
             found = self._named if trees is self._trees else {k: self._read(top, names) for k, top in trees.items()}
-            cells = [cell for named in found.values() for group in named.values() for cell in group]
+            elements = [element for named in found.values() for group in named.values() for element in group]
             head = mark_trees.without_trees(others)
-            self.records.append(Record(record.clock, record.siblings, layout.joined(head, cells + stand_ins)))
+            self.records.append(Record(record.clock, record.siblings, layout.joined(head, elements + stand_ins)))
         tops = list(map(paged_in, self._trees.values()))
-        shown = [cell for cell in self.records[0].cells if can_be_paged(cell.name)]
+        shown = [element for element in self.records[0].elements if can_be_paged(element.name)]
         self.beside = (
             sum([top.count for top in tops]) - len(shown),
             sum([top.size_bytes for top in tops]) - layout.size_of(shown),
@@ -155,7 +155,7 @@ class Excerpt:
     def _names(
         self,
         records: Sequence[Record],
-        trees: list[dict[bytes, Cell]],
+        trees: list[dict[bytes, Element]],
         changes: list[Change],
         actor: Actor,
         rules: Rules,
@@ -167,7 +167,7 @@ class Excerpt:
                 pairs = islice(tree.differences(self._pages, roots[0], roots[1]), scattered_per_step(self._fanout))
                 names.update([row[0] for pair in pairs for row in pair if row])
         if rules.apart_since_ms and not rules.linear:
-            found = generation_of(records[0], self._now_ms)
+            found = key_epoch_of(records[0], self._now_ms)
             for top in self._trees.values():
                 if not found.lives and paged_in(top).oldest < found.previous:
                     names.update(self._piled_up(top, found.previous, names))
@@ -175,15 +175,15 @@ class Excerpt:
 
     def _marked_names(self, records: Sequence[Record], actor: Actor, linear: bool) -> set[bytes]:
         """The members that the write needs for the record's marks. Each may lie in a page of its own."""
-        marks = [mark for record in records for mark in marks_in(record.cells)]
+        marks = [mark for record in records for mark in marks_in(record.elements)]
         if marks and len(records) == 1 and not linear:
-            written = [cell for named in self._named.values() for group in named.values() for cell in group]
-            if not may_drop_marks(records[0].cells, written, self._now_ms):
-                since = generation_of(records[0], self._now_ms).since
+            written = [element for named in self._named.values() for group in named.values() for element in group]
+            if not may_drop_marks(records[0].elements, written, self._now_ms):
+                since = key_epoch_of(records[0], self._now_ms).since
                 marks = [mark for mark in marks if mark.actor == actor or (not mark.reset and mark.time < since)]
         return {mark.name for mark in marks}
 
-    def _piled_up(self, top: Cell, before: int, names: set[bytes]) -> list[bytes]:
+    def _piled_up(self, top: Element, before: int, names: set[bytes]) -> list[bytes]:
         """Other members of older generations. During a partition, a write counts them to choose which stay."""
         found: list[bytes] = []
         for rows in tree.leaves(self._pages, paged_in(top).root, tree.EMPTY, Selection(before=before).may_be_below):
@@ -192,23 +192,23 @@ class Excerpt:
                 break
         return found
 
-    def _sums_to_mark(self, top: Cell, changes: list[Change], actor: Actor) -> Named:
+    def _sums_to_mark(self, top: Element, changes: list[Change], actor: Actor) -> Named:
         """A reset or a new lifetime leaves a mark for each sum of another actor (`node.crdt.sums`)."""
         count = foreign_sums(top, actor) if any(map(_marks_all_sums, changes)) else 0
         if not count or self._is_kept_as_marks(top):
             return {}
         require_room_for_marks(count)
         found = selected(self._pages, top, of_foreign_sums(top, actor))
-        return {} if found is None else layout.by_name(layout.cells_since(self._pages, found))
+        return {} if found is None else layout.by_name(layout.elements_since(self._pages, found))
 
-    def _is_kept_as_marks(self, top: Cell) -> bool:
+    def _is_kept_as_marks(self, top: Element) -> bool:
         count = foreign_sums(top, self._actor)
-        return mark_trees.is_kept_as_marks(top, count, self._staying_marks, self._cells)
+        return mark_trees.is_kept_as_marks(top, count, self._staying_marks, self._elements)
 
-    def _read(self, top: Cell, names: set[bytes]) -> Named:
+    def _read(self, top: Element, names: set[bytes]) -> Named:
         return layout.named(self._pages, top, sorted([name for name in names if name[:1] == top.name]))
 
-    def _stand_ins_for(self, top: Cell, names: set[bytes], exact: bool) -> Cells:
+    def _stand_ins_for(self, top: Element, names: set[bytes], exact: bool) -> Elements:
         """Unless they are `exact`, there is one, with the time of the whole tree."""
         paged, named = paged_in(top), self._named[top.name]
         if len(named) == paged.count:
@@ -216,16 +216,16 @@ class Excerpt:
         times = [top.time]
         if exact:
             times = tree.times_without(self._pages, paged.root, named)
-        cells: list[Cell] = []
+        elements: list[Element] = []
         number = 0
-        while len(cells) < len(times):
+        while len(elements) < len(times):
             name = b"%b%d" % (top.name, number)
             number += 1
             if name not in names:
-                cells.append(Cell(name, ACTOR_MAX, 1, times[len(cells)]))
-        return tuple(cells)
+                elements.append(Element(name, ACTOR_MAX, 1, times[len(elements)]))
+        return tuple(elements)
 
-    def whole(self, write: CellWrite, built_on: Record) -> Record:
+    def whole(self, write: ElementWrite, built_on: Record) -> Record:
         """The whole record after a write on the excerpt `built_on`. Raises `PagesMissing`, `CallerError`."""
         pages, known = self._pages, len(self._pages.made)
         marks = self.mark_trees_after(write.event, built_on) if write.changed else self._mark_trees
@@ -233,12 +233,12 @@ class Excerpt:
         if self._is_plain and not marks and (plain := self._whole_if_plain(excerpt)) is not None:
             refuse_oversized_pages(pages, known)
             return plain
-        values = tuple([cell for cell in excerpt.cells if can_be_paged(cell.name)])
+        values = tuple([element for element in excerpt.elements if can_be_paged(element.name)])
         trees = []
-        for kind in sorted({cell.name[:1] for cell in values}):
-            cells, stand_ins = cells_of_type(values, kind), self._stand_ins.get(kind, ())
-            kept = [cell for cell in stand_ins if cell in cells]
-            after = layout.by_name([cell for cell in cells if cell not in kept])
+        for kind in sorted({element.name[:1] for element in values}):
+            elements, stand_ins = elements_of_type(values, kind), self._stand_ins.get(kind, ())
+            kept = [element for element in stand_ins if element in elements]
+            after = layout.by_name([element for element in elements if element not in kept])
             top, before = self._trees.get(kind), self._named.get(kind, {})
             if top is None or not kept:
                 top, before = None, {}
@@ -247,42 +247,42 @@ class Excerpt:
                 top = selected(pages, top, selection)
                 if kind == SORTED_SET and pages.backlog is not None:
                     pages.backlog.clear()  # The order of a selection is complete.
-                before = layout.by_name([cell for group in before.values() for cell in selection.of(group)])
+                before = layout.by_name([element for group in before.values() for element in selection.of(group)])
             trees.append(layout.changed(pages, top, before, after, self._fanout))
         others, marks = self._with_fewer_marks(excerpt, marks, write.event)
         refuse_oversized_pages(pages, known)
-        if not marks and sum([paged_in(top).size_bytes for top in trees if top]) <= self._fanout * layout.CELL_BYTES:
-            cells = tuple([cell for top in trees if top for cell in layout.cells_since(pages, top)])
-            return Record(excerpt.clock, excerpt.siblings, layout.joined(others, cells))
+        if not marks and sum([paged_in(top).size_bytes for top in trees if top]) <= self._fanout * layout.ELEMENT_BYTES:
+            elements = tuple([element for top in trees if top for element in layout.elements_since(pages, top)])
+            return Record(excerpt.clock, excerpt.siblings, layout.joined(others, elements))
         return Record(excerpt.clock, excerpt.siblings, layout.joined(others, [*marks, *trees]))
 
     def _whole_if_plain(self, excerpt: Record) -> Record | None:
         """A shortcut for `whole`. None: the write has left marks, or the collection may have become small."""
-        top, cells = self._cells[1], excerpt.cells
+        top, elements = self._elements[1], excerpt.elements
         kind = top.name
         stand_ins = self._stand_ins[kind]
-        if not stand_ins or self.beside[1] <= self._fanout * layout.CELL_BYTES or cells[0].name != LATEST:
+        if not stand_ins or self.beside[1] <= self._fanout * layout.ELEMENT_BYTES or elements[0].name != LATEST:
             return None
         after: Named = {}
-        for cell in cells[1:]:
-            name = cell.name
+        for element in elements[1:]:
+            name = element.name
             if not name.startswith(kind):
                 return None
-            after[name] = (*after[name], cell) if name in after else (cell,)
+            after[name] = (*after[name], element) if name in after else (element,)
         if after.pop(stand_ins[0].name, None) != stand_ins:
             return None
         changed = layout.changed(self._pages, top, self._named[kind], after, self._fanout)
         assert changed is not None, "the members that the stand-in stands for stay"
-        return Record(excerpt.clock, excerpt.siblings, (cells[0], changed))
+        return Record(excerpt.clock, excerpt.siblings, (elements[0], changed))
 
-    def mark_trees_after(self, event: CellEvent, built_on: Record) -> Cells:
+    def mark_trees_after(self, event: ElementEvent, built_on: Record) -> Elements:
         """Call it before the event's `result`, to which it may add a mark. Raises `CallerError`."""
         if not event.merges:
             return ()
         event.seen_marks += self._floor
         if not event.cleared and not (event.sets_lifetime and event.expiry_ms):
             return self._staying_marks
-        found = generation_of(built_on, event.now_ms)
+        found = key_epoch_of(built_on, event.now_ms)
         if not event.cleared and not found.lives:
             return self._staying_marks
         tops, dot = filter(self._is_kept_as_marks, self._trees.values()), (event.actor, event.counter)
@@ -291,38 +291,40 @@ class Excerpt:
             self._staying_marks, new, found.since if found.lives else found.previous or event.time
         )
 
-    def _with_fewer_marks(self, excerpt: Record, trees: Cells, event: CellEvent) -> tuple[list[Cell], Cells]:
-        """The cells that are never paged, and the trees of marks. Marks that crowd the record move into a tree."""
-        others = [cell for cell in excerpt.cells if not can_be_paged(cell.name)]
-        marks, dot = mark_cells(excerpt.cells), (event.actor, event.counter)
+    def _with_fewer_marks(
+        self, excerpt: Record, trees: Elements, event: ElementEvent
+    ) -> tuple[list[Element], Elements]:
+        """The elements that are never paged, and the trees of marks. Marks that crowd the record move into a tree."""
+        others = [element for element in excerpt.elements if not can_be_paged(element.name)]
+        marks, dot = mark_elements(excerpt.elements), (event.actor, event.counter)
         if not marks or len(marks) <= mark_trees.marks_max(self._fanout):
             return others, trees
-        new: dict[bytes, dict[Cell, Mark]] = {}
-        for cell in marks:
-            mark = cell.value
-            is_new = cell.counter == event.counter and cell.actor == event.actor
-            if is_new and isinstance(mark, Mark) and self._has_removed(mark, excerpt.cells):
-                new.setdefault(mark.name[:1], {})[cell] = mark
+        new: dict[bytes, dict[Element, Mark]] = {}
+        for element in marks:
+            mark = element.value
+            is_new = element.counter == event.counter and element.actor == event.actor
+            if is_new and isinstance(mark, Mark) and self._has_removed(mark, excerpt.elements):
+                new.setdefault(mark.name[:1], {})[element] = mark
         for moved in new.values():
             trees = mark_trees.with_removals(self._pages, trees, list(moved.values()), dot, event.time, self._fanout)
-            others = [cell for cell in others if cell not in moved]
+            others = [element for element in others if element not in moved]
         return others, trees
 
-    def _has_removed(self, mark: Mark, after: Cells) -> bool:
+    def _has_removed(self, mark: Mark, after: Elements) -> bool:
         """True if `mark` is a reset, and the write has removed its run."""
         is_named = mark.name in self._named.get(mark.name[:1], ())
         return mark.reset and is_named and mark_trees.has_ended(mark, after)
 
-    def _staying(self, built_on: Record, event: CellEvent) -> Selection:
-        """The cells that stay if a write has dropped some generations."""
-        found = generation_of(built_on, self._now_ms)
+    def _staying(self, built_on: Record, event: ElementEvent) -> Selection:
+        """The elements that stay if a write has dropped some generations."""
+        found = key_epoch_of(built_on, self._now_ms)
         return Selection(found.since if found.lives else event.keeps_from, gap=event.gap)
 
 
 class RecordWrite:
-    """A write of cells on a record of either form. Apply `changes` to `cells`, and then call `result`."""
+    """A write of elements on a record of either form. Apply `changes` to `elements`, and then call `result`."""
 
-    __slots__ = ("_adoption", "_changes", "_excerpt", "_fanout", "_pages", "_rehearsed", "cells")
+    __slots__ = ("_adoption", "_changes", "_excerpt", "_fanout", "_pages", "_rehearsed", "elements")
 
     def __init__(
         self,
@@ -352,13 +354,17 @@ class RecordWrite:
             _, time, now_ms = rehearsal.event
             empty = Record({} if record is None else record.clock, [])
             self._rehearsed = rehearsal.result or record or empty
-            self.cells = CellWrite(empty, actor, time, now_ms, rules)
-            self.cells.rehearsed, self.cells.changed = rehearsal.outcomes, rehearsal.result is not None
+            self.elements = ElementWrite(empty, actor, time, now_ms, rules)
+            self.elements.rehearsed, self.elements.changed = rehearsal.outcomes, rehearsal.result is not None
         elif record is not None and is_paged(record):
-            self._excerpt = excerpt = Excerpt(pages, [record], changes, actor, now_ms, rules)
-            self.cells = CellWrite(excerpt.records[0], actor, time, now_ms, rules, excerpt.size_bytes, excerpt.beside)
+            self._excerpt = excerpt = PartialRecord(pages, [record], changes, actor, now_ms, rules)
+            self.elements = ElementWrite(
+                excerpt.records[0], actor, time, now_ms, rules, excerpt.size_bytes, excerpt.beside
+            )
         else:
-            self.cells = CellWrite(record, actor, time, now_ms, rules, size_bytes, (0, 0) if self._fanout else None)
+            self.elements = ElementWrite(
+                record, actor, time, now_ms, rules, size_bytes, (0, 0) if self._fanout else None
+            )
 
     def result(self) -> Record:
         """Raises `PagesMissing`, `CallerError`."""
@@ -367,16 +373,16 @@ class RecordWrite:
         if self._adoption is not None and self._adoption.top is not None:
             return self._adopted(self._adoption.top, self._adoption.counter)
         if self._excerpt is None:
-            return paged_if_large(self._pages, self.cells.result(), self._fanout, self._changes)
-        return self._excerpt.whole(self.cells, self._excerpt.records[0])
+            return paged_if_large(self._pages, self.elements.result(), self._fanout, self._changes)
+        return self._excerpt.whole(self.elements, self._excerpt.records[0])
 
-    def _adopted(self, top: Cell, counter: int) -> Record:
-        event = self.cells.event
-        event.since = top.time  # Cells from before the beginning of their generation would count as expired.
+    def _adopted(self, top: Element, counter: int) -> Record:
+        event = self.elements.event
+        event.since = top.time  # Elements from before the beginning of their generation would count as expired.
         excerpt = self._excerpt
-        marks: Cells = () if excerpt is None else excerpt.mark_trees_after(event, excerpt.records[0])
+        marks: Elements = () if excerpt is None else excerpt.mark_trees_after(event, excerpt.records[0])
         record = event.result(None, (top,), event.counter)
-        return Record({**record.clock, top.actor: counter}, record.siblings, layout.joined(record.cells, marks))
+        return Record({**record.clock, top.actor: counter}, record.siblings, layout.joined(record.elements, marks))
 
 
 def _may_be_prolonged(record: Record | None, now_ms: int, rules: Rules) -> bool:
@@ -392,11 +398,11 @@ def _marks_all_sums(change: Change) -> bool:
 
 def _is_plain(record: Record, changes: list[Change], now_ms: int) -> bool:
     """True for the usual write: of members of a living collection, whose record has only its lifetime and its tree."""
-    cells = record.cells
-    if len(cells) != 2:
+    elements = record.elements
+    if len(elements) != 2:
         return False
-    lifetime, top = cells[0].value, cells[1]
-    if type(lifetime) is not Lifetime or type(top.value) is not Paged:
+    lifetime, top = elements[0].value, elements[1]
+    if type(lifetime) is not Expiry or type(top.value) is not Paged:
         return False
     if lifetime.keeps_expired or 0 < lifetime.expiry_ms <= now_ms:
         return False
@@ -406,6 +412,6 @@ def _is_plain(record: Record, changes: list[Change], now_ms: int) -> bool:
 
 
 def _is_regular(record: Record, now_ms: int) -> bool:
-    """True if it holds one value, of which nothing has expired. Then the times of its cells decide nothing."""
-    is_alone = len(value_cells(record.cells)) == 1 and all(one.kind == TOMBSTONE for one in record.siblings)
+    """True if it holds one value, of which nothing has expired. Then the times of its elements decide nothing."""
+    is_alone = len(value_elements(record.elements)) == 1 and all(one.kind == TOMBSTONE for one in record.siblings)
     return is_alone and not hidden_before(record, now_ms)

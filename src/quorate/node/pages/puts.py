@@ -12,23 +12,23 @@ from collections.abc import Iterable, Sequence
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.dotted_version_vectors import context_of, has_ended, has_operation, with_all_attempts
-from quorate.dynamo.versions.record_types import Actor, Cell, Cells, Context, Mark, Record, VersionVector
+from quorate.dynamo.versions.record_types import Actor, Context, Element, Elements, Mark, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, descends, end_of_block
 from quorate.node.crdt.merge import place_of
 from quorate.node.crdt.sums import CONTEXT_SUMS_MAX, marks_in, may_drop_marks, require_room_for_marks
 from quorate.node.pages import layout, mark_trees, tree
-from quorate.node.pages.layout import can_be_paged, cells_in, is_paged, paged_in
+from quorate.node.pages.layout import can_be_paged, elements_in, is_paged, paged_in
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
 from quorate.node.retries.operations import stands_alone
 
 
-def trees_of(record: Record) -> list[Cell]:
-    """The cells that stand for its trees."""
-    return [cell for cell in record.cells if can_be_paged(cell.name)] if is_paged(record) else []
+def trees_of(record: Record) -> list[Element]:
+    """The elements that stand for its trees."""
+    return [element for element in record.elements if can_be_paged(element.name)] if is_paged(record) else []
 
 
-def sums_in(trees: Iterable[Cell]) -> int:
+def sums_in(trees: Iterable[Element]) -> int:
     return sum([foreign_sums(top, ACTOR_MAX) for top in trees])
 
 
@@ -42,13 +42,13 @@ def is_done(record: Record, request: PutRequest, last_write_wins: bool) -> bool:
 
 
 def replaced_by(record: Record, context: Context | None, last_write_wins: bool) -> VersionVector:
-    """The events whose cells a new put with this context removes."""
+    """The events whose elements a new put with this context removes."""
     if context is None:
         return record.clock
     return context.clock if last_write_wins else with_all_attempts(record, context).clock
 
 
-def staying(pages: PageSet, record: Record, replaced: VersionVector, since: int = 0) -> list[Cell]:
+def staying(pages: PageSet, record: Record, replaced: VersionVector, since: int = 0) -> list[Element]:
     """The trees of the members that `replaced` does not cover, or that are older than `since` (`Context.since`).
 
     Raises `LongSelection`, `PagesMissing`.
@@ -64,27 +64,29 @@ def staying(pages: PageSet, record: Record, replaced: VersionVector, since: int 
     return found
 
 
-def unread_stand_ins(record: Record, since: int) -> list[Cell]:
+def unread_stand_ins(record: Record, since: int) -> list[Element]:
     """One for each tree with members that are older than `since`."""
     tops = [(top, paged_in(top)) for top in trees_of(record)]
-    return [Cell(top.name + b"?", paged.writers[0][0], 1, paged.oldest) for top, paged in tops if paged.oldest < since]
+    return [
+        Element(top.name + b"?", paged.writers[0][0], 1, paged.oldest) for top, paged in tops if paged.oldest < since
+    ]
 
 
 def without_older(pages: PageSet, record: Record, since: int) -> Record:
     """`record` with the members from `since` on. Raises `LongSelection`, `PagesMissing`."""
     trees = [top for top in trees_of(record) if top.time >= since]
     later = [top if paged_in(top).oldest >= since else selected(pages, top, Selection(since)) for top in trees]
-    return with_members(record, (*mark_trees.trees_in(record.cells), *[top for top in later if top is not None]))
+    return with_members(record, (*mark_trees.trees_in(record.elements), *[top for top in later if top is not None]))
 
 
-def kept_as_marks(record: Record, kept: list[Cell], actor: Actor) -> list[Cell]:
+def kept_as_marks(record: Record, kept: list[Element], actor: Actor) -> list[Element]:
     """The trees that become marks (`mark_trees`) if `actor` removes all members but those that are `kept`."""
-    held, left = mark_trees.trees_in(record.cells), {top.name: foreign_sums(top, actor) for top in kept}
+    held, left = mark_trees.trees_in(record.elements), {top.name: foreign_sums(top, actor) for top in kept}
     removed = [(top, foreign_sums(top, actor) - left.get(top.name, 0)) for top in trees_of(record)]
-    return [top for top, count in removed if mark_trees.is_kept_as_marks(top, count, held, record.cells)]
+    return [top for top, count in removed if mark_trees.is_kept_as_marks(top, count, held, record.elements)]
 
 
-def marks_after(record: Record, excerpt: Record, trees: list[Cell], replaced: VersionVector) -> Cells:
+def marks_after(record: Record, excerpt: Record, trees: list[Element], replaced: VersionVector) -> Elements:
     """The trees of marks after the put that has made `excerpt` of `record`. `trees`: those that become marks.
 
     Raises `CallerError`.
@@ -93,18 +95,18 @@ def marks_after(record: Record, excerpt: Record, trees: list[Cell], replaced: Ve
     events = [one for one in excerpt.siblings if not covers(record.clock, *one.dot)]
     time = max(context_of(record).time, context_of(excerpt).time)
     new = [mark_trees.kept_as_marks(top, seen, events[0].dot, time, True) for top in trees if events]
-    return mark_trees.with_new(mark_trees.trees_in(record.cells), new, time + 1)
+    return mark_trees.with_new(mark_trees.trees_in(record.elements), new, time + 1)
 
 
 def removed_sums(
-    pages: PageSet, record: Record, replaced: VersionVector, actor: Actor, beside: list[Cell]
-) -> list[Cell]:
+    pages: PageSet, record: Record, replaced: VersionVector, actor: Actor, beside: list[Element]
+) -> list[Element]:
     """Those outside the trees `beside` that need marks if `actor` removes them.
 
     Raises `LongSelection`, `PagesMissing`, `CallerError`.
     """
     seen = None if descends(replaced, record.clock) else tuple(sorted(replaced.items()))
-    cells: list[Cell] = []
+    elements: list[Element] = []
     for top in [top for top in trees_of(record) if top not in beside]:
         if seen is None:
             require_room_for_marks(foreign_sums(top, actor))
@@ -112,47 +114,49 @@ def removed_sums(
             found = selected(pages, top, of_foreign_sums(top, actor, seen))
             if found is not None:
                 require_room_for_marks(foreign_sums(found, actor))
-                cells += layout.cells_since(pages, found)
-    return cells
+                elements += layout.elements_since(pages, found)
+    return elements
 
 
-def for_totals(pages: PageSet, record: Record, kept: list[Cell], context: Context) -> list[Cell]:
-    """The cells that `node.crdt.sums.lacks_totals` needs: enough to tell a large collection from a small one, and more
-    sums that have grown than `context` has totals for. Raises `LongSelection`, `PagesMissing`."""
+def for_totals(pages: PageSet, record: Record, kept: list[Element], context: Context) -> list[Element]:
+    """The elements that `node.crdt.sums.lacks_totals` needs: enough to tell a large collection from a small one, and
+    more sums that have grown than `context` has totals for. Raises `LongSelection`, `PagesMissing`."""
     firsts = [(top, CONTEXT_SUMS_MAX + 1) for top in trees_of(record)]
     grown = Selection(seen=tuple(sorted(context.clock.items())), grown=True)
     for top in kept:
         if sums_in([top]) and (found := selected(pages, top, grown)) is not None:
             firsts.append((found, len(context.marks) + 1))
     rows = [row for top, count in firsts for row in tree.between(pages, paged_in(top).root, 0, count)]
-    return [cell for row in rows for cell in cells_in(row)]
+    return [element for row in rows for element in elements_in(row)]
 
 
-def for_marks(pages: PageSet, record: Record, kept: list[Cell], sums: list[Cell], more: Sequence[Mark]) -> list[Cell]:
+def for_marks(
+    pages: PageSet, record: Record, kept: list[Element], sums: list[Element], more: Sequence[Mark]
+) -> list[Element]:
     """The members that stay and have marks, if some marks may have to make room for those of `sums` and `more`."""
-    marks = [*more, *marks_in(record.cells)] if kept and may_drop_marks(record.cells, sums, 0) else more
+    marks = [*more, *marks_in(record.elements)] if kept and may_drop_marks(record.elements, sums, 0) else more
     found = [layout.named(pages, top, {mark.name for mark in marks if mark.name[:1] == top.name}) for top in kept]
-    return [cell for named in found for cells in named.values() for cell in cells]
+    return [element for named in found for elements in named.values() for element in elements]
 
 
-def stand_ins(record: Record, trees: Iterable[Cell], seen: VersionVector) -> list[Cell]:
-    """For each writer of `trees`, the earliest cells that it may have there which `seen` does not cover.
+def stand_ins(record: Record, trees: Iterable[Element], seen: VersionVector) -> list[Element]:
+    """For each writer of `trees`, the earliest elements that it may have there which `seen` does not cover.
 
-    So the context that the put returns covers none of the real ones. It may leave out events whose cells are gone.
+    So the context that the put returns covers none of the real ones. It may leave out events whose elements are gone.
     """
-    cells = []
+    elements = []
     for top in trees:
         for actor, _, _ in paged_in(top).writers:
-            # The context may come to cover a sibling. Its actor has no earlier cell that stays.
+            # The context may come to cover a sibling. Its actor has no earlier element that stays.
             known = [seen.get(actor, 0), *[one.counter for one in record.siblings if one.actor == actor]]
             counters = [end_of_block(counter) + 1 for counter in known]
-            cells += [Cell(top.name, actor, one, top.time) for one in counters if one <= record.clock[actor]]
-    return cells
+            elements += [Element(top.name, actor, one, top.time) for one in counters if one <= record.clock[actor]]
+    return elements
 
 
-def excerpt_of(record: Record, members: Iterable[Cell]) -> Record:
-    """A paged `record` with these cells in place of all trees. Of two with one dot and name, the last counts."""
-    places = {place_of(cell): cell for cell in members}
+def excerpt_of(record: Record, members: Iterable[Element]) -> Record:
+    """A paged `record` with these elements in place of all trees. Of two with one dot and name, the last counts."""
+    places = {place_of(element): element for element in members}
     return with_members(record, tuple([places[place] for place in sorted(places)]))
 
 
@@ -161,18 +165,18 @@ def unread(record: Record, seen: VersionVector) -> Record:
     return excerpt_of(record, stand_ins(record, trees_of(record), seen)) if is_paged(record) else record
 
 
-def whole(pages: PageSet, excerpt: Record, trees: list[Cell], marks: Cells) -> Record:
+def whole(pages: PageSet, excerpt: Record, trees: list[Element], marks: Elements) -> Record:
     """The record with `trees` in place of the members of `excerpt`, and these trees of marks. Raises `PagesMissing`."""
     record = with_members(excerpt, (*marks, *trees))
-    is_small = trees and not marks and layout.paged_bytes(record) <= layout.fanout_of(record) * layout.CELL_BYTES
+    is_small = trees and not marks and layout.paged_bytes(record) <= layout.fanout_of(record) * layout.ELEMENT_BYTES
     return layout.unpaged(pages, record) if is_small else record
 
 
 def with_trees_of(excerpt: Record, record: Record) -> Record:
-    return with_members(excerpt, (*mark_trees.trees_in(record.cells), *trees_of(record)))
+    return with_members(excerpt, (*mark_trees.trees_in(record.elements), *trees_of(record)))
 
 
-def with_members(record: Record, members: Cells) -> Record:
-    """`record` with these cells in place of its members and its trees of marks."""
-    others = [cell for cell in mark_trees.without_trees(record.cells) if not can_be_paged(cell.name)]
+def with_members(record: Record, members: Elements) -> Record:
+    """`record` with these elements in place of its members and its trees of marks."""
+    others = [element for element in mark_trees.without_trees(record.elements) if not can_be_paged(element.name)]
     return Record(record.clock, record.siblings, layout.joined(others, members))

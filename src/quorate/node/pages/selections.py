@@ -1,4 +1,4 @@
-"""A *selection* is a tree with some cells of another: those that have not expired, that a put has not seen, or that
+"""A *selection* is a tree with some elements of another: those that have not expired, that a put has not seen, or that
 need marks.
 
 Finding them can take a walk over the whole collection. So a node does that in steps (`node.pages.replica.selections`),
@@ -13,12 +13,12 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from quorate.dynamo.versions.actor import ACTOR_MAX
-from quorate.dynamo.versions.record_types import Actor, Cell, Cells, Dot, Sum, VersionVector
+from quorate.dynamo.versions.record_types import Actor, Dot, Element, Elements, Sum, VersionVector
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.node.crdt.elements import amount_in
 from quorate.node.crdt.marked_sums import without_expired
 from quorate.node.pages import tree
-from quorate.node.pages.layout import Named, cells_in, paged_in
+from quorate.node.pages.layout import Named, elements_in, paged_in
 from quorate.node.pages.long_edits import LongEdit, scattered_per_step
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet, Row, Rows, Selected
@@ -30,48 +30,49 @@ BEING_SELECTED: Final = "nothing was done yet: this write needs a pass over the 
 
 
 class Selection(NamedTuple):
-    """The cells with since ≤ HLC time < before."""
+    """The elements with since ≤ HLC time < before."""
 
     since: int = 0
     before: int = _NEVER
     sums_beside: Actor = 0
-    """If it is set: instead, all cells of the members that have a sum of another actor. This tree has no order."""
+    """If it is set: instead, all elements of the members that have a sum of another actor. This tree has no order."""
     seen: tuple[Dot, ...] | None = None
-    """If it is set: instead, the cells that this clock does not cover. With `sums_beside`: the sums that it covers."""
+    """If it is set: instead, the elements that this clock does not cover. With `sums_beside`: the sums that it
+    covers."""
     grown: bool = False
     """With `seen`: only the sums whose run may have begun within that clock. This tree has no order either."""
     gap: tuple[int, int] = (0, 0)
-    """Without the cells from the first of these HLC times until before the second."""
+    """Without the elements from the first of these HLC times until before the second."""
     unread_before: int = 0
-    """With `seen` alone: also the cells from before this HLC time."""
+    """With `seen` alone: also the elements from before this HLC time."""
 
     def may_be_below(self, row: Row) -> bool:
         return row[4] >= self.since and row[3] < self.before and not (self.gap[0] <= row[3] and row[4] < self.gap[1])
 
-    def of(self, cells: Cells) -> Cells:
+    def of(self, elements: Elements) -> Elements:
         begin, end = self.gap
-        kept = [cell for cell in cells if cell.time < self.before and not begin <= cell.time < end]
+        kept = [element for element in elements if element.time < self.before and not begin <= element.time < end]
         return without_expired(tuple(kept), self.since)
 
-    def cells(self, row: Row | None, seen: VersionVector) -> Cells:
+    def elements(self, row: Row | None, seen: VersionVector) -> Elements:
         """`seen`: the same as the field."""
-        cells = cells_in(row) if row is not None and self.may_be_below(row) else ()
+        elements = elements_in(row) if row is not None and self.may_be_below(row) else ()
         if self.seen is not None:
-            return tuple([cell for cell in cells if self._has_beside(cell, seen.get(cell.actor, 0))])
+            return tuple([element for element in elements if self._has_beside(element, seen.get(element.actor, 0))])
         if not self.sums_beside:
-            return self.of(cells)
-        return cells if any(map(self._is_foreign_sum, cells)) else ()
+            return self.of(elements)
+        return elements if any(map(self._is_foreign_sum, elements)) else ()
 
-    def _is_foreign_sum(self, cell: Cell) -> bool:
-        return cell.actor != self.sums_beside and amount_in(cell.value) is not None
+    def _is_foreign_sum(self, element: Element) -> bool:
+        return element.actor != self.sums_beside and amount_in(element.value) is not None
 
-    def _has_beside(self, cell: Cell, counter: int) -> bool:
+    def _has_beside(self, element: Element, counter: int) -> bool:
         """`counter`: of its actor in `seen`."""
         known = end_of_block(counter)
-        if cell.counter <= known and cell.time >= self.unread_before:
-            return bool(self.sums_beside) and self._is_foreign_sum(cell)
+        if element.counter <= known and element.time >= self.unread_before:
+            return bool(self.sums_beside) and self._is_foreign_sum(element)
         if self.grown:
-            value = cell.value
+            value = element.value
             return value.run <= known if isinstance(value, Sum) else amount_in(value) is not None
         return not self.sums_beside
 
@@ -79,14 +80,14 @@ class Selection(NamedTuple):
 class LongSelection(PagesMissing):
     """The operation can be repeated when the selection from `top` is in `pages.selections`."""
 
-    def __init__(self, pages: PageSet, top: Cell, selection: Selection) -> None:
+    def __init__(self, pages: PageSet, top: Element, selection: Selection) -> None:
         super().__init__(pages, ())
         self.top = top
         self.selection = selection
 
 
-def selected(pages: PageSet, top: Cell, selection: Selection) -> Cell | None:
-    """The cell that stands for the selection. None: it is empty. Raises `LongSelection`, `PagesMissing`."""
+def selected(pages: PageSet, top: Element, selection: Selection) -> Element | None:
+    """The element that stands for the selection. None: it is empty. Raises `LongSelection`, `PagesMissing`."""
     earlier = (pages.selections or {}).get((top.name, selection))
     if earlier is not None and earlier[0] == top:
         return earlier[1]
@@ -102,18 +103,18 @@ def selected(pages: PageSet, top: Cell, selection: Selection) -> Cell | None:
     return edit.top
 
 
-def of_foreign_sums(top: Cell, actor: Actor, seen: tuple[Dot, ...] | None = None) -> Selection:
+def of_foreign_sums(top: Element, actor: Actor, seen: tuple[Dot, ...] | None = None) -> Selection:
     """It is the same for all actors without sums here, because each attempt at a write may have a new one."""
     has_sums = any(sums and other == actor for other, _, sums in paged_in(top).writers)
     return Selection(sums_beside=actor if has_sums else ACTOR_MAX, seen=seen)
 
 
-def foreign_sums(top: Cell, actor: Actor) -> int:
+def foreign_sums(top: Element, actor: Actor) -> int:
     """How many sums other actors have in this tree."""
     return sum([sums for other, _, sums in paged_in(top).writers if other != actor])
 
 
-def _is_short(pages: PageSet, top: Cell, selection: Selection, earlier: Selected | None) -> bool:
+def _is_short(pages: PageSet, top: Element, selection: Selection, earlier: Selected | None) -> bool:
     paged = paged_in(top)
     if earlier is None:
         leaves = tree.leaves(pages, paged.root, tree.EMPTY, selection.may_be_below)
@@ -126,7 +127,7 @@ def _is_short(pages: PageSet, top: Cell, selection: Selection, earlier: Selected
 
 
 def selecting(
-    pages: PageSet, top: Cell, selection: Selection, source: Cell | None, edit: LongEdit
+    pages: PageSet, top: Element, selection: Selection, source: Element | None, edit: LongEdit
 ) -> Generator[PagesMissing | None, None, None]:
     """The steps that make `edit`, which has the selection from `source`, that from `top`.
 
@@ -144,7 +145,7 @@ def selecting(
         old: Named = {}
         new: Named = {}
         for after, one, other in pairs:
-            before, now = selection.cells(one, seen), selection.cells(other, seen)
+            before, now = selection.elements(one, seen), selection.elements(other, seen)
             if before != now:
                 old[after], new[after] = before, now
         for _ in edit.change(old, new):
@@ -156,7 +157,7 @@ def selecting(
 
 
 def _next_rows(
-    pages: PageSet, top: Cell, selection: Selection, source: Cell | None, after: bytes
+    pages: PageSet, top: Element, selection: Selection, source: Element | None, after: bytes
 ) -> list[tuple[bytes, Row | None, Row | None]]:
     """For one step: names above `after`, with their rows in `source` and in `top`."""
     paged = paged_in(top)

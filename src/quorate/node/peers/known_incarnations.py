@@ -14,7 +14,7 @@ do: each remembers, durably, the latest incarnation that it has met of every oth
 
 If a peer does know of a later incarnation, the store was set back. It takes a new actor for each key that it writes
 next, its votes count as forgotten (`voter_recovery`), and its records for no read until they were compared with the
-others' (`filling`).
+others' (`bootstrap`).
 
 Invariants: an incarnation is on the disk before it mints an epoch; the incarnation of a peer is written down before any
 of its messages is handled.
@@ -39,11 +39,11 @@ from quorate.base.ports import Space
 from quorate.dynamo.gossip.gather import ask
 from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import EPOCH_MASK
 from quorate.dynamo.versions.storage import Storage
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.paxos.protocol import majority
 from quorate.node.peers.incarnations import (
     COEXISTENCE_MS,
@@ -148,9 +148,9 @@ class Incarnations:
         ports: Ports,
         view: ClusterView,
         peers: Peers,
-        rings: RingKeeper,
+        rings: CurrentRing,
         storage: Storage,
-        filling: Filling,
+        bootstrap: Bootstrap,
         on_failure: Callable[[StorageError], None],
     ) -> None:
         self._ports = ports
@@ -158,7 +158,7 @@ class Incarnations:
         self._peers = peers
         self._rings = rings
         self._storage = storage
-        self._filling = filling
+        self._bootstrap = bootstrap
         self._on_failure = on_failure
         self._began_ms = self._watching_ms = ports.clock.monotonic_ms()
         """When the present incarnation began, and since when this process has watched others without a gap."""
@@ -331,7 +331,7 @@ class Incarnations:
         try:
             self._storage.receipts.distrust()
             if self._ports.options.anti_entropy_interval_ms > 0:
-                self._filling.begin()
+                self._bootstrap.begin()
         except StorageError as error:
             self._on_failure(error)
         return self._storage.epochs.distrust(max(*self._incarnations, *met))

@@ -19,7 +19,7 @@ from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip import gossip
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.net.dispatch import Dispatch
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.paxos import protocol as consensus
 from quorate.node.membership.paxos.ledger import Memory
 from quorate.node.messages import Message
@@ -48,7 +48,7 @@ _HARMLESS: Final = (
 class Newcomers:
     """Of one node."""
 
-    def __init__(self, ports: Ports, rings: RingKeeper, dispatch: Dispatch, introduce: Callable[[int], None]) -> None:
+    def __init__(self, ports: Ports, rings: CurrentRing, dispatch: Dispatch, introduce: Callable[[int], None]) -> None:
         """`introduce(member)` begins to use a member."""
         self._introduce = introduce
         self._ports = ports

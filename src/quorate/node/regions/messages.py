@@ -22,6 +22,6 @@ class FarWrite(PeerRequest, frozen=True, tag=61):
 
 
 class BacklogAsk(PeerMessage, frozen=True, tag=235):
-    """Could you be holding back an old attempt? If so, the `EndingsReply` is `NOT_READY`."""
+    """Could you be holding back an old attempt? If so, the `DeduplicationReply` is `NOT_READY`."""
 
     id: Count

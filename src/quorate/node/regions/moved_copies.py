@@ -4,7 +4,7 @@ Regions receive two writes in any order, and hints, anti-entropy and later write
 must not exist until the copy survives the loss of any regions that both buckets survive. That holds once all regions
 of the source's bucket have the copy. If one of them does not store the target's bucket, it takes all that do.
 
-The node that runs the move reads the copy from a majority of its replicas, and sends it as `far_copies` does.
+The node that runs the move reads the copy from a majority of its replicas, and sends it as `cross_region` does.
 
 Rejected: holding back the removal from a region that is cut off, or carrying the value in the tombstone. Every kind of
 repair would have to know about pairs of keys.
@@ -48,7 +48,7 @@ def begin_move(coordinator: Coordinator, source: _Name, target: _Name) -> MovedC
 
 def _stored(coordinator: Coordinator, name: _Name) -> bytes:
     view, (bucket, key) = coordinator.view, name
-    live = view.bucket_generations.read_as(bucket)
+    live = view.bucket_epochs.read_as(bucket)
     return storage_key(coordinator.place(view.bucket(live), live, key)[0], live, key)
 
 
@@ -69,15 +69,15 @@ class MovedCopy:
 
     def awaited(self) -> _Homes:
         """The regions that need the copy and may lack it."""
-        of_source, of_target = self._homes(self._source), self._homes(self._target)
+        of_source, of_target = self._write_replicas(self._source), self._write_replicas(self._target)
         needed = of_source if all(region in of_target for region in of_source) else of_target
         return {region: of_target[region] for region in needed if region not in self._holders}
 
     def refusal(self) -> Failure | None:
         peers = self._coordinator.peers
-        for region, homes in self.awaited().items():
-            missing = [member for member in homes if not peers.usable(member)]
-            if len(homes) - len(missing) < majority(len(homes)):
+        for region, write_replicas in self.awaited().items():
+            missing = [member for member in write_replicas if not peers.usable(member)]
+            if len(write_replicas) - len(missing) < majority(len(write_replicas)):
                 message = (
                     f"this command needs a majority of the new key's replicas in {shown_region(region)}, or losing "
                     "another region could lose the value. Nothing was moved: try again later, or copy the data now "
@@ -91,7 +91,7 @@ class MovedCopy:
 
     async def _store(self, timeout_ms: int) -> Failure | None:
         ports, peers = self._coordinator.ports, self._coordinator.peers
-        usual_ms = ports.options.request_timeout_ms + 2 * peers.patience_ms(self._placement().keepers)
+        usual_ms = ports.options.request_timeout_ms + 2 * peers.patience_ms(self._placement().all_replicas)
         self._ends_ms = ports.clock.monotonic_ms() + (timeout_ms or usual_ms)
         while not self._bodies:
             self._bodies = await self._read()
@@ -113,16 +113,18 @@ class MovedCopy:
         view, own, left_ms = coordinator.view, coordinator.ports.number, self._left_ms()
         if not are_majorities([self._written_to], [one for one in view.names if one not in self._stopped()]):
             return []  # The copy may have been given up with them.
-        here: Answers = {own: self._read_here()} if own in placement.homes else {}
+        here: Answers = {own: self._read_here()} if own in placement.write_replicas else {}
         read = partial(Read, remaining_ms=left_ms, ring_version=view.version, key=self._target, full=True)
 
         def is_enough(found: Answers) -> bool:
             knowing = [member for member, one in (here | found).items() if one.status in _KNOWING]
-            filling = [member for member, one in (here | found).items() if one.status == Status.NOT_READY]
-            return are_majorities([placement.replicas], knowing) and are_majorities(placement.sides, knowing + filling)
+            bootstrap = [member for member, one in (here | found).items() if one.status == Status.NOT_READY]
+            return are_majorities([placement.replicas], knowing) and are_majorities(
+                placement.sides, knowing + bootstrap
+            )
 
         found = await answers_until(
-            coordinator.ports, coordinator.peers, placement.other_homes, read, left_ms, is_enough
+            coordinator.ports, coordinator.peers, placement.other_write_replicas, read, left_ms, is_enough
         )
         return (
             list(dict.fromkeys([one.body for one in (here | found).values() if one.body])) if is_enough(found) else []
@@ -137,12 +139,12 @@ class MovedCopy:
         is_doubted = self._coordinator.view.bucket_of(key).serialised and storage.registers.doubts(key)
         if is_doubted or key in storage.registers.syncing:
             return ReadReply(0, Status.NOT_READY)
-        status = Status.NOT_READY if self._coordinator.filling.may_lack_writes(key) else Status.OK
+        status = Status.NOT_READY if self._coordinator.bootstrap.may_lack_writes(key) else Status.OK
         return ReadReply(0, status, 0, b"" if stored is None else stored[2])
 
-    async def _store_in(self, region: str, homes: tuple[int, ...]) -> None:
-        others = [member for member in homes if member != self._coordinator.ports.number]
-        send = partial(self._coordinator.far_copies.store_on_majority, self._target)
+    async def _store_in(self, region: str, write_replicas: tuple[int, ...]) -> None:
+        others = [member for member in write_replicas if member != self._coordinator.ports.number]
+        send = partial(self._coordinator.cross_region.store_on_majority, self._target)
         for body in self._bodies:
             if not await (send(body, others, self._left_ms()) if others else self._store_here(body)):
                 return
@@ -160,14 +162,16 @@ class MovedCopy:
 
         return await coordinator.storage.pages.fetched(0, key, body) and await Wait(merge)
 
-    def _homes(self, key: bytes) -> _Homes:
+    def _write_replicas(self, key: bytes) -> _Homes:
         """Without the regions that the operator has given up."""
         view, stopped = self._coordinator.view, self._stopped()
-        homes: _Homes = {}
-        for member in view.placement_of(key).keepers:
+        write_replicas: _Homes = {}
+        for member in view.placement_of(key).all_replicas:
             region = view.region_of.get(member, view.region or "")
-            homes[region] = (*homes.get(region, ()), member)
-        return {region: members for region, members in homes.items() if any(one not in stopped for one in members)}
+            write_replicas[region] = (*write_replicas.get(region, ()), member)
+        return {
+            region: members for region, members in write_replicas.items() if any(one not in stopped for one in members)
+        }
 
     def _stopped(self) -> Sequence[int]:
         transition = self._coordinator.view.joint.transition

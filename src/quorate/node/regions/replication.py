@@ -20,18 +20,18 @@ from functools import partial
 from typing import ClassVar, Final
 
 from quorate.base.errors import Overloaded, PeerError, StorageError
-from quorate.base.limits import BYTES_PER_MS_MIN, FAR_COPIES_BYTES_MAX
+from quorate.base.limits import BYTES_PER_MS_MIN, CROSS_REGION_BYTES_MAX
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.gather import Answers
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.quorum.messages import FLAG_MAJORITY, Contested, Write, WriteReply
+from quorate.dynamo.quorum.messages import FLAG_MAJORITY, Conflict, Write, WriteReply
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
 from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
 from quorate.net.waits import answers_until
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.pages.layout import may_be_paged
 from quorate.node.pages.messages import PagesPush
 from quorate.node.regions.messages import FarWrite
@@ -51,17 +51,24 @@ Done = Callable[[bool], None]
 class _Copy:
     """One record on its way to one region."""
 
-    __slots__ = ("_far", "_others", "body", "done", "flags", "home", "homes", "id", "key", "sent_ms")
+    __slots__ = ("_far", "_others", "body", "done", "flags", "home", "id", "key", "sent_ms", "write_replicas")
 
     reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply,)
 
     def __init__(
-        self, far: FarCopies, home: int, homes: tuple[int, ...], key: bytes, body: bytes, flags: int, done: Done | None
+        self,
+        far: CrossRegionReplication,
+        home: int,
+        write_replicas: tuple[int, ...],
+        key: bytes,
+        body: bytes,
+        flags: int,
+        done: Done | None,
     ) -> None:
-        """`home`: the first of the region's `homes` that is asked."""
+        """`home`: the first of the region's `write_replicas` that is asked."""
         self._far = far
-        self.home, self.homes = home, homes
-        self._others = [other for other in homes if other != home]
+        self.home, self.write_replicas = home, write_replicas
+        self._others = [other for other in write_replicas if other != home]
         self.key, self.body, self.flags = key, body, flags
         self.done = done
         self.sent_ms = far.ports.clock.monotonic_ms()
@@ -94,15 +101,21 @@ class _Copy:
         pass
 
 
-class FarCopies:
+class CrossRegionReplication:
     """Both sides of the long line."""
 
     def __init__(
-        self, ports: Ports, fence: Fence, view: ClusterView, peers: Peers, rings: RingKeeper, storage: Storage
+        self,
+        ports: Ports,
+        read_only_mode: ReadOnlyMode,
+        view: ClusterView,
+        peers: Peers,
+        rings: CurrentRing,
+        storage: Storage,
     ) -> None:
         self.ports = ports
         self.peers = peers
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._rings = rings
         self._storage = storage
@@ -125,22 +138,22 @@ class FarCopies:
 
         `push`: its new pages.
         """
-        for homes in placement.far:
-            target = self.peers.first_usable(homes)
-            if not target or self.in_flight_bytes + len(body) > FAR_COPIES_BYTES_MAX:
-                self._keep_far(target or homes[0], key, body, flags)
+        for write_replicas in placement.far:
+            target = self.peers.first_usable(write_replicas)
+            if not target or self.in_flight_bytes + len(body) > CROSS_REGION_BYTES_MAX:
+                self._keep_far(target or write_replicas[0], key, body, flags)
                 if done is not None:
                     done(False)
                 continue
-            copy = _Copy(self, target, homes, key, body, flags, done)
+            copy = _Copy(self, target, write_replicas, key, body, flags, done)
             self.in_flight_bytes += len(body)
             if push is not None:
                 self.ports.transport.send(target, push)
             if not self._ask(copy):
                 self.ask_next(copy)
 
-    async def store_on_majority(self, key: bytes, body: bytes, homes: Sequence[int], timeout_ms: int) -> bool:
-        """True when a majority of one region's `homes` has the record. No hint is kept here.
+    async def store_on_majority(self, key: bytes, body: bytes, write_replicas: Sequence[int], timeout_ms: int) -> bool:
+        """True when a majority of one region's `write_replicas` has the record. No hint is kept here.
 
         The first usable replica is asked first: it gets all writes from here, so their pages have gone there.
         """
@@ -148,10 +161,10 @@ class FarCopies:
         write = partial(
             FarWrite, remaining_ms=timeout_ms, ring_version=view.version, key=key, body=body, flags=FLAG_MAJORITY
         )
-        hedge_ms = 2 * peers.patience_ms(homes) + self.ports.options.retry_ms + len(body) // BYTES_PER_MS_MIN
+        hedge_ms = 2 * peers.patience_ms(write_replicas) + self.ports.options.retry_ms + len(body) // BYTES_PER_MS_MIN
         if may_be_paged(body):  # A silent replica may be fetching pages, and the next one would fetch them again.
             hedge_ms = max(hedge_ms, timeout_ms / 2)
-        members = sorted(homes, key=lambda one: not peers.usable(one))
+        members = sorted(write_replicas, key=lambda one: not peers.usable(one))
         return _is_stored(await answers_until(self.ports, peers, members, write, timeout_ms, _is_stored, hedge_ms))
 
     def _ask(self, copy: _Copy) -> bool:
@@ -181,7 +194,7 @@ class FarCopies:
         self.peers.requests.close(copy.id)
         self.in_flight_bytes -= len(copy.body)
         if not stored:
-            home = copy.home if self.peers.usable(copy.home) else copy.homes[0]
+            home = copy.home if self.peers.usable(copy.home) else copy.write_replicas[0]
             self._keep_far(home, copy.key, copy.body, copy.flags)
         if copy.done is not None:
             copy.done(stored)
@@ -196,7 +209,7 @@ class FarCopies:
             self._keep(home, key, body, flags)
 
     def _keep(self, home: int, key: bytes, body: bytes, flags: int) -> None:
-        if self._fence.reason:
+        if self._read_only_mode.reason:
             self.ports.count("hints_lost")
             return
         try:
@@ -218,7 +231,7 @@ class FarCopies:
             return
         bucket = view.bucket_of(message.key)
         placement = bucket.placement_of(message.key)
-        if self._fence.reason or not view.serves or not placement.stores:
+        if self._read_only_mode.reason or not view.serves or not placement.stores:
             self.ports.transport.send(member, WriteReply(message.id, Status.FENCED))
             return
         if self._storage.pages.defers(member, message, age_ms, message.key, message.body):
@@ -243,7 +256,7 @@ class FarCopies:
 
     def fenced(self) -> bool:
         """Has the disk failed, maybe since it took the record?"""
-        return bool(self._fence.reason)
+        return bool(self._read_only_mode.reason)
 
 
 def _is_stored(found: Answers) -> bool:
@@ -259,10 +272,10 @@ class _PassedOn:
 
     __slots__ = ("_awaited", "_committed", "_far", "_holders", "_needed", "_origin", "flags", "id", "message")
 
-    reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply, Contested)
+    reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply, Conflict)
 
     def __init__(
-        self, far: FarCopies, origin: int, message: FarWrite, bucket: BucketView, placement: Placement
+        self, far: CrossRegionReplication, origin: int, message: FarWrite, bucket: BucketView, placement: Placement
     ) -> None:
         self._far = far
         self._origin = origin
@@ -297,7 +310,7 @@ class _PassedOn:
             self._holders.append(self._far.ports.number)
         self._look()
 
-    def on_reply(self, member: int, message: WriteReply | Contested) -> None:
+    def on_reply(self, member: int, message: WriteReply | Conflict) -> None:
         if member in self._awaited:
             self._answered(member, message.status == Status.OK)
             self._look()

@@ -32,7 +32,7 @@ from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, answers, pause, run, together
 from quorate.node.buckets.bucket_ranges import bucket_prefix, first_bucket
-from quorate.node.expiry.key_epochs import generation_of
+from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.pages.layout import member_bytes
 from quorate.node.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, BucketSize, SizesPage, SizesRequest
 from quorate.node.reports.messages import CensusAsk, CensusReply
@@ -99,8 +99,8 @@ def _look_at(key: bytes, stored: bytes, now_ms: int) -> tuple[int | None, int]:
         record = decode_record(unpack(key, stored)[2])
     except (DamagedRecord, msgspec.DecodeError):
         return 0, 0  # Another replica probably has it.
-    if record.cells:
-        found = generation_of(record, now_ms)
+    if record.elements:
+        found = key_epoch_of(record, now_ms)
         return found.expiry_ms if found.lives else None, member_bytes(record)
     siblings = live_siblings(record, now_ms)
     return siblings[-1].expiry_ms if siblings else None, 0
@@ -168,11 +168,11 @@ class BucketCensus:
                         BucketSize(bucket_name(stored), keys, size_bytes, *lifetimes), sums.get(stored)
                     )
             await pause(self._ports, 0)
-        live = [stored for stored in sorted(sums, key=_position) if view.bucket_generations.is_live(stored)]
+        live = [stored for stored in sorted(sums, key=_position) if view.bucket_epochs.is_live(stored)]
         if len(live) > limit:
             live, upto = live[:limit], _position(live[limit - 1])
         placements = [placement for bucket in view.listed(only) for placement in bucket.placements]
-        complete = all(any(member in replies for member in placement.keepers) for placement in placements)
+        complete = all(any(member in replies for member in placement.all_replicas) for placement in placements)
         await pause(self._ports, 0)  # The caller encodes the page in a turn of its own.
         return SizesPage([sums[one] for one in live], upto[1:].hex(), complete)
 
@@ -199,7 +199,7 @@ class BucketCensus:
 
     async def _sizes(self, ask: CensusAsk) -> CensusReply:
         """Raises `StorageError`."""
-        clock, table = self._ports.clock, self._view.bucket_generations
+        clock, table = self._ports.clock, self._view.bucket_epochs
         ends_ms = clock.monotonic_ms() + PAGE_MS
         start, end = prefix_end(_position(ask.after)) if ask.after else b"", b"\xff"
         if ask.bucket:
@@ -234,7 +234,7 @@ class BucketCensus:
         return CensusReply(ask.id, Status.OK, sizes, b"", lifetimes)
 
     def _counts(self, placement: Placement, ask: CensusAsk) -> bool:
-        return next((member for member in placement.keepers if member in ask.members), 0) == self._ports.number
+        return next((member for member in placement.all_replicas if member in ask.members), 0) == self._ports.number
 
     async def _seek(self, heads: list[tuple[bytes, int]], partition: int, start: bytes, end: bytes) -> None:
         """Add the partition's next bucket to `heads`."""

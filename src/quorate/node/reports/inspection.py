@@ -11,22 +11,22 @@ from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.gather import Answers, GatherOperation, ask
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Read, ReadReply
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.regions import tokens_by_member
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Record, decode_record
 from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
-from quorate.node.crdt.elements import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, cells_of_type
-from quorate.node.expiry.key_epochs import generation_of
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.crdt.elements import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, elements_of_type
+from quorate.node.expiry.key_epochs import key_epoch_of
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.plans.obstacles import removal_of
 from quorate.node.membership.plans.risks import Risk, risks
 from quorate.node.messages import Message
@@ -40,7 +40,7 @@ AWAY_MS: Final = 60_000.0
 """A member that cannot be reached for so long may be lost. A restart takes less."""
 EARLIER_NAMES: Final = {"writes_to_fallbacks": "writes_stood_in", "former_incarnations_found": "former_lives_found"}
 """Of counters that the first release called differently. Reports have them under both names."""
-CELL_TYPES: Final = {
+ELEMENT_TYPES: Final = {
     COUNTER: "counter",
     HASH: "hash",
     HYPERLOGLOG: "HyperLogLog",
@@ -58,13 +58,13 @@ class Inspection:
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
         peers: Peers,
         load: Load,
-        rings: RingKeeper,
+        rings: CurrentRing,
         storage: Storage,
-        filling: Filling,
+        bootstrap: Bootstrap,
         coordinator: Coordinator,
         version: str,
         anti_entropy: Callable[[], dict[str, Any]],
@@ -74,19 +74,19 @@ class Inspection:
         lacking: Callable[[], str],
     ) -> None:
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._peers = peers
         self._load = load
         self._rings = rings
         self._storage = storage
-        self._filling = filling
+        self._bootstrap = bootstrap
         self._anti_entropy = anti_entropy
         self._sweep = sweep
         self._transfer = transfer
         self._out_of_touch = out_of_touch
         self._lacking = lacking
-        self._region_lag = RegionLag(ports, view, peers, coordinator.far_copies, storage.hints)
+        self._region_lag = RegionLag(ports, view, peers, coordinator.cross_region, storage.hints)
         self._coordinator = coordinator
         self._version = version
         self._started_ms = ports.clock.monotonic_ms()
@@ -97,8 +97,8 @@ class Inspection:
     def report(self) -> dict[str, Any]:
         """This node about itself."""
         now_ms = self._ports.clock.monotonic_ms()
-        state = "fenced" if self._fence.no_growth else "up" if self._view.is_member else "left"
-        reason = self._fence.no_growth
+        state = "fenced" if self._read_only_mode.no_growth else "up" if self._view.is_member else "left"
+        reason = self._read_only_mode.no_growth
         if state == "up" and not self._view.serves:
             state, reason = "waiting", self._rings.why_not_serving
         reason = "; ".join(filter(None, [reason, self._out_of_touch(), self._peers.clocks.notice]))
@@ -121,9 +121,9 @@ class Inspection:
             "connected_to": self._peers.names(connected),
             "peers": self._peers_document(),
             "hints": self.hints(),
-            "partitions_being_filled": len(self._filling.partitions),
-            "filling_waits_for": self._peers.names(self._filling.waits_for()),
-            "awaits_hints_from": self._peers.names(list(self._filling.owing)),
+            "partitions_being_filled": len(self._bootstrap.partitions),
+            "filling_waits_for": self._peers.names(self._bootstrap.waits_for()),
+            "awaits_hints_from": self._peers.names(list(self._bootstrap.owing)),
             "trees": self._storage.trees.report(),
             "store_damage": self._storage.records.damage.notice,
             "partial_transactions": self._storage.emptied.notice,
@@ -150,14 +150,14 @@ class Inspection:
 
     def hints(self) -> dict[str, Any]:
         """What this node keeps for others, by the name of the home."""
-        homes = {
+        write_replicas = {
             self._peers.names([home])[0]: {"hints": count.hints, "bytes": count.size_bytes}
-            for home, count in sorted(self._storage.hints.by_home.items())
+            for home, count in sorted(self._storage.hints.by_replica.items())
         }
         return {
             "bytes": self._storage.hints.size_bytes,
             "bytes_max": self._ports.options.hints_bytes_max,
-            "homes": homes,
+            "homes": write_replicas,
         }
 
     def _peers_document(self) -> dict[str, Any]:
@@ -264,12 +264,15 @@ class Inspection:
     def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin], None]) -> None:
         """Slot, partition, preference list, and every replica's record."""
         partition, placement = self._coordinator.place(self._view.bucket(bucket), bucket, key)
-        stored_key = storage_key(partition, self._view.bucket_generations.live(bucket), key)
-        homes, region_of = tuple(dict.fromkeys((*placement.homes, *placement.keepers))), self._view.region_of
+        stored_key = storage_key(partition, self._view.bucket_epochs.live(bucket), key)
+        write_replicas, region_of = (
+            tuple(dict.fromkeys((*placement.write_replicas, *placement.all_replicas))),
+            self._view.region_of,
+        )
 
         def done(answers: Answers) -> None:
             replicas = []
-            for number in homes:
+            for number in write_replicas:
                 held = self._describe(answers[number]) if number in answers else {"state": "no answer"}
                 region = {"region": region_of[number]} if region_of else {}
                 replicas.append({"node": self._view.names[number], **region, **held})
@@ -288,7 +291,7 @@ class Inspection:
             )
 
         timeout_ms = self._ports.options.request_timeout_ms // 2
-        others = [number for number in homes if number != self._ports.number]
+        others = [number for number in write_replicas if number != self._ports.number]
         timeout_ms += int(self._peers.patience_ms(others))
         gather = GatherOperation(self._peers, timeout_ms, done)
         if placement.stores:
@@ -303,7 +306,7 @@ class Inspection:
             return ReadReply(0, Status.DAMAGED)
         except StorageError:
             return ReadReply(0, Status.FENCED)
-        may_lack_writes = self._filling.may_lack_writes(stored_key)
+        may_lack_writes = self._bootstrap.may_lack_writes(stored_key)
         if stored is None:
             return ReadReply(0, Status.NOT_READY if may_lack_writes else Status.ABSENT)
         status = Status.NOT_READY if may_lack_writes else Status.OK
@@ -329,7 +332,7 @@ class Inspection:
                 }
                 for sibling in record.siblings
             ],
-            "cells": _describe_cells(record),
+            "cells": _describe_elements(record),
         }
 
     def _actor_name(self, actor: Actor) -> str:
@@ -337,17 +340,17 @@ class Inspection:
         return f"{self._view.names.get(number, f'#{number}')}@{epoch_of(actor):x}"
 
 
-def _describe_cells(record: Record) -> list[dict[str, Any]]:
+def _describe_elements(record: Record) -> list[dict[str, Any]]:
     """How many there are of each type. A counter has one for each node that has added to it."""
     return [
         {
             "type": name,
             "count": paged_in(found[0]).count if are_paged(found) else len(found),
-            "unix_ms": max([cell.time for cell in found]) >> 16,
-            "expiry_ms": generation_of(record, 0).expiry_ms,
+            "unix_ms": max([element.time for element in found]) >> 16,
+            "expiry_ms": key_epoch_of(record, 0).expiry_ms,
         }
-        for kind, name in CELL_TYPES.items()
-        if (found := cells_of_type(record.cells, kind))
+        for kind, name in ELEMENT_TYPES.items()
+        if (found := elements_of_type(record.elements, kind))
     ]
 
 

@@ -53,7 +53,7 @@ class KeyCount:
         self._ports = coordinator.ports
         self._view = coordinator.view
         self._peers = coordinator.peers
-        self._filling = coordinator.filling
+        self._bootstrap = coordinator.bootstrap
         self._storage = coordinator.storage
         self._running = 0
         self._peers.dispatch.register({CountAsk: self._on_ask, CountReply: self._peers.dispatch.on_reply})
@@ -113,7 +113,7 @@ class KeyCount:
     def _counter(self, bucket: BucketView, placement: Placement, ask: CountAsk) -> int:
         """The replica that counts a partition; 0 if too few are in reach."""
         region_of = self._view.region_of
-        asked = [member for member in placement.keepers if member in ask.members]
+        asked = [member for member in placement.all_replicas if member in ask.members]
         if bucket.serialised:
             asked = [member for member in asked if member in placement.replicas]
         asked.sort(key=lambda member: region_of.get(member) != region_of.get(ask.members[0]))
@@ -128,7 +128,7 @@ class KeyCount:
             tally = _Tally()
             start, ends_ms = ask.start, self._ports.clock.monotonic_ms() + PAGE_MS
             self._storage.commits.flush()
-            while self._view.serves and self._view.version == ask.ring_version and not self._filling.lacks_writes():
+            while self._view.serves and self._view.version == ask.ring_version and not self._bootstrap.lacks_writes():
                 start = self._step(ask, start, tally)
                 is_full = len(tally.counts) >= BUCKETS_PER_PAGE_MAX
                 if not start or is_full or self._ports.clock.monotonic_ms() >= ends_ms:
@@ -148,11 +148,11 @@ class KeyCount:
             return b""
         partition, stored = int.from_bytes(prefix[:2], "big"), prefix[3:]
         if ask.bucket:
-            live = view.bucket_generations.live(ask.bucket)
+            live = view.bucket_epochs.live(ask.bucket)
             if prefix != (wanted := storage_key(partition, live, b"")):
                 return wanted if prefix < wanted else storage_key(partition + 1, live, b"")
         bucket = view.bucket(stored)
-        is_counted = view.bucket_generations.is_live(stored) and (bucket.serialised or not ask.rank)
+        is_counted = view.bucket_epochs.is_live(stored) and (bucket.serialised or not ask.rank)
         if not is_counted or self._counter(bucket, bucket.placements[partition], ask) != self._ports.number:
             return prefix_end(prefix)
         return self._count_chunk(max(start, prefix), prefix, bucket, tally)

@@ -36,10 +36,10 @@ def summary_of(key: bytes, found: GetResult) -> KeySummary:
         size_bytes = sum([len(sibling.value) for sibling in found.siblings])
         return KeySummary("string", len(key) + size_bytes, found.siblings[-1].expiry_ms)
     if collection.is_paged:
-        size_bytes = paged_in(collection.cells[0]).size_bytes
+        size_bytes = paged_in(collection.elements[0]).size_bytes
     else:
-        size_bytes = sum([len(cell.name) + _value_bytes(cell.value) for cell in collection.cells])
-    return KeySummary(TYPES[collection.cells[0].name[:1]], len(key) + size_bytes, collection.expiry_ms)
+        size_bytes = sum([len(element.name) + _value_bytes(element.value) for element in collection.elements])
+    return KeySummary(TYPES[collection.elements[0].name[:1]], len(key) + size_bytes, collection.expiry_ms)
 
 
 def _value_bytes(value: object) -> int:

@@ -102,11 +102,11 @@ class LargeKeys:
             record = decode_record(unpack(key, stored)[2])
         except (DamagedRecord, msgspec.DecodeError):
             return  # The sweep reports it.
-        if not record.cells and len(key) + sum([len(one.value) for one in record.siblings]) <= self._floor_bytes:
+        if not record.elements and len(key) + sum([len(one.value) for one in record.siblings]) <= self._floor_bytes:
             return
         _, bucket, name = split_storage_key(key)
         summary = summary_of(name, got(record, 0, self._ports.clock.wall_ms()))
-        if summary.size_bytes <= self._floor_bytes or not self._view.bucket_generations.is_live(bucket):
+        if summary.size_bytes <= self._floor_bytes or not self._view.bucket_epochs.is_live(bucket):
             return
         found = self._found
         found[key] = summary
@@ -145,5 +145,5 @@ class LargeKeys:
         return b""
 
     def _is_first_replica(self, partition: int, bucket: bytes) -> bool:
-        own, keepers = self._ports.number, self._view.bucket(bucket).placements[partition].keepers
-        return next((one for one in keepers if one == own or self._peers.usable(one)), 0) == own
+        own, all_replicas = self._ports.number, self._view.bucket(bucket).placements[partition].all_replicas
+        return next((one for one in all_replicas if one == own or self._peers.usable(one)), 0) == own

@@ -15,13 +15,13 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.gossip import MemberFacts
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import ClusterView
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 
 PATIENCE_MS: Final = 5_000.0
 """A member that has not connected for so long after a start is down, and delivers nothing."""
@@ -33,19 +33,19 @@ class Readiness:
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
         peers: Peers,
-        rings: RingKeeper,
-        filling: Filling,
+        rings: CurrentRing,
+        bootstrap: Bootstrap,
         facts_of: Callable[[int], MemberFacts | None],
     ) -> None:
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._peers = peers
         self._rings = rings
-        self._filling = filling
+        self._bootstrap = bootstrap
         self._facts_of = facts_of
         self._awaited = dict.fromkeys(view.other_numbers, True)
         """Members that have not connected since this node has started."""
@@ -57,8 +57,8 @@ class Readiness:
 
     def lacking(self) -> str:
         """Why clients should use another node; empty: this one is ready."""
-        if self._fence.broken:
-            return f"this node is fenced: {self._fence.broken}"
+        if self._read_only_mode.broken:
+            return f"this node is fenced: {self._read_only_mode.broken}"
         if not self._view.serves:
             return self._rings.why_not_serving
         if not self._view.is_member:
@@ -68,11 +68,11 @@ class Readiness:
         if self._awaited and self._ports.clock.monotonic_ms() - self._began_ms < PATIENCE_MS:
             awaited = self._names(self._awaited)
             return f"this node has just started, and waits a moment for {awaited}, which may have writes for it"
-        if not self._filling.lacks_writes() or not self._may_step_aside():
+        if not self._bootstrap.lacks_writes() or not self._may_step_aside():
             return ""
-        if self._filling.partitions:
-            return f"{len(self._filling.partitions)} partitions are being filled from the other replicas"
-        return f"{self._names(self._filling.owing)} still delivers writes that this node has missed"
+        if self._bootstrap.partitions:
+            return f"{len(self._bootstrap.partitions)} partitions are being filled from the other replicas"
+        return f"{self._names(self._bootstrap.owing)} still delivers writes that this node has missed"
 
     def _is_cut_off(self) -> bool:
         """Are there no partitions on this node that it could read, by the default properties of buckets?"""

@@ -16,7 +16,7 @@ from quorate.dynamo.hints.store import HintStore
 from quorate.dynamo.ring.regions import members_by_region
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.view import ClusterView
-from quorate.node.regions.replication import FarCopies
+from quorate.node.regions.replication import CrossRegionReplication
 
 Document = dict[str, Any]
 
@@ -24,11 +24,13 @@ Document = dict[str, Any]
 class RegionLag:
     """Of one node."""
 
-    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, far_copies: FarCopies, hints: HintStore) -> None:
+    def __init__(
+        self, ports: Ports, view: ClusterView, peers: Peers, cross_region: CrossRegionReplication, hints: HintStore
+    ) -> None:
         self._clock = ports.clock
         self._view = view
         self._peers = peers
-        self._far_copies = far_copies
+        self._cross_region = cross_region
         self._hints = hints
 
     def report(self) -> dict[str, Document]:
@@ -40,7 +42,7 @@ class RegionLag:
     def _about(self, region: str) -> Document:
         members = [number for number, name in self._view.region_of.items() if name == region]
         delays = [found for number in members if (found := self._delay_ms(number)) is not None]
-        kept = [self._hints.by_home[number] for number in members if number in self._hints.by_home]
+        kept = [self._hints.by_replica[number] for number in members if number in self._hints.by_replica]
         now_ms = self._clock.monotonic_ms()
         return {
             "delay_ms": _median(delays),
@@ -50,7 +52,7 @@ class RegionLag:
 
     def _delay_ms(self, member: int) -> float | None:
         """Until its region has what is sent to this member, if it is reachable and was sent anything."""
-        delay_ms = self._far_copies.delays_ms.get(member)
+        delay_ms = self._cross_region.delays_ms.get(member)
         if delay_ms is None or not self._peers.usable(member):
             return None
         return max(0.0, delay_ms - self._peers.detector.distance_ms(member) / 2)

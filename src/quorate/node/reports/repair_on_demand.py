@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.anti_entropy import AntiEntropy
 from quorate.dynamo.repair.exchange import ExchangeFigures, PartitionFigures
@@ -38,10 +38,16 @@ class Repair:
     """The pass that runs, or the last one that did."""
 
     def __init__(
-        self, ports: Ports, fence: Fence, view: ClusterView, peers: Peers, storage: Storage, anti_entropy: AntiEntropy
+        self,
+        ports: Ports,
+        read_only_mode: ReadOnlyMode,
+        view: ClusterView,
+        peers: Peers,
+        storage: Storage,
+        anti_entropy: AntiEntropy,
     ) -> None:
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._peers = peers
         self._storage = storage
@@ -123,9 +129,9 @@ class Repair:
             now_ms = self._ports.clock.monotonic_ms()
             if self._verified > before:
                 moved_ms = now_ms
-            elif self._fence.reason or now_ms - moved_ms > VERIFY_STALL_MS:
+            elif self._read_only_mode.reason or now_ms - moved_ms > VERIFY_STALL_MS:
                 self._state = "failed"
-                self._reason = self._fence.reason or "the scan of this node's records has stopped"
+                self._reason = self._read_only_mode.reason or "the scan of this node's records has stopped"
                 return False
         return True
 

@@ -18,17 +18,17 @@ from quorate.base.keyspace import is_storage_key
 from quorate.base.limits import BLOCK_RECORDS_MAX, BLOCKS_WAITING_MAX
 from quorate.base.node_ports import Ports
 from quorate.base.ranges import Body, StorageKey
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.repair.blocks import Block, BlockMerge
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.repair.messages import BlockReply, WriteBlock
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, answer, run, together
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(
@@ -47,22 +47,22 @@ class BlockWrites:
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
         peers: Peers,
         load: Load,
-        rings: RingKeeper,
+        rings: CurrentRing,
         storage: Storage,
-        filling: Filling,
+        bootstrap: Bootstrap,
     ) -> None:
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._peers = peers
         self._transfers = load.transfers
         self._rings = rings
         self._storage = storage
-        self._filling = filling
+        self._bootstrap = bootstrap
         self._waiting = 0
         peers.dispatch.register({WriteBlock: self._on_block, BlockReply: peers.dispatch.on_reply})
 
@@ -136,8 +136,8 @@ class BlockWrites:
         """Raises `_Refused` unless this node may store the block now."""
         if request.ring_version != self._view.version:
             raise _Refused(Status.STALE_RING)
-        if self._fence.reason or not self._view.serves:
+        if self._read_only_mode.reason or not self._view.serves:
             raise _Refused(Status.FENCED)
-        held_back = self._filling.held_back
+        held_back = self._bootstrap.held_back
         if held_back and any(key[0] << 8 | key[1] in held_back for key, _ in block):
             raise _Refused(Status.NOT_READY)

@@ -22,12 +22,12 @@ from functools import reduce
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.last_write_wins import unbeaten
-from quorate.dynamo.versions.record import LIFETIME_CHANGED, Record, VersionVector
+from quorate.dynamo.versions.record import EXPIRY_CHANGED, Record, VersionVector
 from quorate.dynamo.versions.record_types import Paged
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.consensus.registers import CLOCK_ENTRIES_MAX, latest, pending_of
-from quorate.node.crdt.elements import has_names, value_cells
-from quorate.node.expiry.key_epochs import generation_of
+from quorate.node.crdt.elements import has_names, value_elements
+from quorate.node.expiry.key_epochs import key_epoch_of
 
 
 class Source(Enum):
@@ -58,27 +58,29 @@ def may_merge(record: Record, source: Source, copies: Sequence[Record], serialis
 
 
 def holds_expired_of(record: Record, copies: Sequence[Record], now_ms: int) -> bool:
-    """True if `copies` have cells that `record` knows, from a time that has expired in it.
+    """True if `copies` have elements that `record` knows, from a time that has expired in it.
 
-    If the record came without its cells of that time, it would remove them. So see `outlives` first.
+    If the record came without its elements of that time, it would remove them. So see `outlives` first.
     """
-    since = generation_of(record, now_ms).since
+    since = key_epoch_of(record, now_ms).since
     related = [copy for copy in copies if not copy.clock.keys().isdisjoint(record.clock)]
-    cells = [cell for copy in related for cell in value_cells(copy.cells)]
-    return any((cell.value.oldest if isinstance(cell.value, Paged) else cell.time) < since for cell in cells)
+    elements = [element for copy in related for element in value_elements(copy.elements)]
+    return any(
+        (element.value.oldest if isinstance(element.value, Paged) else element.time) < since for element in elements
+    )
 
 
 def outlives(copy: Record, record: Record, now_ms: int) -> bool:
     """True if `copy` knows a longer lifetime: what lives in it began at a time that has expired in `record`."""
-    found = generation_of(copy, now_ms)
+    found = key_epoch_of(copy, now_ms)
     if not found.lives:
         return False
-    began = found.since if has_names(copy.cells) else found.siblings[0].time
-    return began < generation_of(record, now_ms).since
+    began = found.since if has_names(copy.elements) else found.siblings[0].time
+    return began < key_epoch_of(record, now_ms).since
 
 
 def _strings_synced(left: Record, right: Record) -> Record:
-    """Without the cells, which may need pages."""
+    """Without the elements, which may need pages."""
     return sync(Record(left.clock, left.siblings), Record(right.clock, right.siblings))
 
 
@@ -90,7 +92,7 @@ def _have_dropped_each_other(record: Record, held: Record) -> bool:
 
 def _has_changed_lifetime(held: Record) -> bool:
     """Only an always-writable bucket does this without a new version."""
-    return any(sibling.kind >= 2 * LIFETIME_CHANGED for sibling in held.siblings)
+    return any(sibling.kind >= 2 * EXPIRY_CHANGED for sibling in held.siblings)
 
 
 def _may_have_forgotten(clock: VersionVector, other: VersionVector) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Literal
 
 from quorate.dynamo.quorum.requests import GetResult
-from quorate.dynamo.versions.record import Cells, Record
+from quorate.dynamo.versions.record import Elements, Record
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.pages.layout import are_paged, paged_in
@@ -23,11 +23,13 @@ def outcome_of(record: Record, found: GetResult, now_ms: int) -> Outcome:
     if not found.found:
         return "deleted_since"
     if backed_up.collection is not None:
-        cells = () if found.collection is None else found.collection.cells
-        if are_paged(cells) or backed_up.collection.is_paged:  # Comparing the members would read every page.
-            shown = not _writers(cells).isdisjoint(_writers(backed_up.collection.cells))
+        elements = () if found.collection is None else found.collection.elements
+        if are_paged(elements) or backed_up.collection.is_paged:  # Comparing the members would read every page.
+            shown = not _writers(elements).isdisjoint(_writers(backed_up.collection.elements))
         else:
-            shown = not {cell.dot for cell in cells}.isdisjoint(cell.dot for cell in backed_up.collection.cells)
+            shown = not {element.dot for element in elements}.isdisjoint(
+                element.dot for element in backed_up.collection.elements
+            )
     else:
         shown = any(one.value == other.value for one in backed_up.siblings for other in found.siblings)
         if _is_counter(backed_up) and _is_counter(found):  # Others may have added to it.
@@ -39,7 +41,7 @@ def _is_counter(found: GetResult) -> bool:
     return any(mark.name == COUNTER for mark in found.context.marks)
 
 
-def _writers(cells: Cells) -> set[int]:
-    if are_paged(cells):
-        return {actor for actor, _, _ in paged_in(cells[0]).writers}
-    return {cell.actor for cell in cells}
+def _writers(elements: Elements) -> set[int]:
+    if are_paged(elements):
+        return {actor for actor, _, _ in paged_in(elements[0]).writers}
+    return {element.actor for element in elements}

@@ -36,7 +36,7 @@ from quorate.base.limits import (
 )
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.load import Load
@@ -53,7 +53,7 @@ from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, answers, pause, run, together
 from quorate.node.buckets.bucket_epochs import NOT_STAGED
 from quorate.node.buckets.bucket_ranges import first_bucket
-from quorate.node.buckets.conversion_rules import revives_cells, settled
+from quorate.node.buckets.conversion_rules import revives_elements, settled
 from quorate.node.buckets.revived_elements import without_revived
 from quorate.node.consensus.registers import decode_register, encode_register, trace_in
 from quorate.node.expiry.key_epochs import lives
@@ -85,7 +85,7 @@ class Restoring:
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
         peers: Peers,
         load: Load,
@@ -95,13 +95,13 @@ class Restoring:
     ) -> None:
         self._blocks = blocks
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._peers = peers
         self._load = load
         self._storage = storage
         self._coordinator = coordinator
-        self._far_copies = coordinator.far_copies
+        self._cross_region = coordinator.cross_region
         self._batches = 0
 
     def begin(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
@@ -124,11 +124,11 @@ class Restoring:
         try:
             self._storage.commits.flush()
             if not bucket:
-                found = bool(self._storage.hints.by_home) or await self._holds_live_bucket()
+                found = bool(self._storage.hints.by_replica) or await self._holds_live_bucket()
             else:
                 found = False
                 for partition in range(self._view.ring.partitions):
-                    prefix = storage_key(partition, self._view.bucket_generations.live(bucket), b"")
+                    prefix = storage_key(partition, self._view.bucket_epochs.live(bucket), b"")
                     found = found or self._holds(prefix, prefix_end(prefix))
                     if partition % PARTITIONS_PER_TURN == 0:
                         await pause(self._ports, 0)
@@ -139,7 +139,7 @@ class Restoring:
     def _bucket_states(self) -> dict[str, Any]:
         """For a merge, which leaves out buckets that are read-only, or were replaced after the backup."""
         metadata = self._view.metadata
-        table = metadata.bucket_generations
+        table = metadata.bucket_epochs
         stamps = self._storage.stamps.stamps
         return {
             "cluster_id": metadata.ring.cluster_id,
@@ -154,7 +154,7 @@ class Restoring:
     async def _holds_live_bucket(self) -> bool:
         start = b""
         while prefix := first_bucket(self._ports.engine, start, _END):
-            if self._view.bucket_generations.is_live(prefix[3:]):
+            if self._view.bucket_epochs.is_live(prefix[3:]):
                 return True
             start = prefix_end(prefix)
             await pause(self._ports, 0)
@@ -185,7 +185,7 @@ class Restoring:
             await self._load.transfers.step()
         else:
             await admission(self._ports, self._load.background, 1 + len(records) // EXCHANGE_RECORDS_PER_OPERATION)
-        table = self._view.bucket_generations
+        table = self._view.bucket_epochs
         named = dict.fromkeys([one for one, _, _ in records])
         buckets = {one: table.live(one) if one == bucket_name(one) else one for one in named}
         records = [(buckets[one], key, body) for one, key, body in records]
@@ -211,7 +211,7 @@ class Restoring:
         return await self._send(writes, sent)
 
     async def _drop_revived(self, writes: list[_Restored], now_ms: int) -> bool:
-        """Leave out the expired cells that would live in their new bucket. False: that has failed."""
+        """Leave out the expired elements that would live in their new bucket. False: that has failed."""
         for write in writes:
             if write.reviving is not None:
                 record = await without_revived(self._storage.pages, write.key, write.reviving, now_ms)
@@ -222,7 +222,7 @@ class Restoring:
 
     async def _send(self, writes: list[_Restored], sent: list[_Restored]) -> Admin | Failure:
         """Store those of `writes` that are to be `sent`, and count all."""
-        table = self._view.bucket_generations
+        table = self._view.bucket_epochs
         if self._sends_blocks() and len(sent) <= BLOCK_RECORDS_MAX and not any(write.is_paged for write in sent):
             stored = await self._stored_in_blocks(sent)
         else:
@@ -241,7 +241,9 @@ class Restoring:
         for first in range(0, len(writes), READS_AT_ONCE):
             await self._load.transfers.step()
             chunk = writes[first : first + READS_AT_ONCE]
-            replies = await together(self._asked_for_copies(one, version, one.placement.other_homes) for one in chunk)
+            replies = await together(
+                self._asked_for_copies(one, version, one.placement.other_write_replicas) for one in chunk
+            )
             for write, replied in zip(chunk, replies, strict=True):
                 copies = self._copies(write, replied)
                 if copies is None or self._view.version != version:
@@ -249,16 +251,16 @@ class Restoring:
                 if not may_merge(write.record, source, copies, write.bucket.serialised):
                     continue
                 found.append(write)
-                if not await self._spare_live_cells(write, copies, version, now_ms):
+                if not await self._spare_live_elements(write, copies, version, now_ms):
                     return None
         return found
 
-    async def _spare_live_cells(self, write: _Restored, copies: list[Record], version: int, now_ms: int) -> bool:
-        """Keep the expired cells of `write` if they live on any replica. False: not all replicas answer."""
+    async def _spare_live_elements(self, write: _Restored, copies: list[Record], version: int, now_ms: int) -> bool:
+        """Keep the expired elements of `write` if they live on any replica. False: not all replicas answer."""
         record = write.reviving
         if record is None or not holds_expired_of(record, copies, now_ms):
             return True
-        others = [member for member in write.placement.keepers if member != self._ports.number]
+        others = [member for member in write.placement.all_replicas if member != self._ports.number]
         replies = await self._asked_for_copies(write, version, others)
         if any(outlives(copy, record, now_ms) for copy in self._copies(write, replies) or copies):
             write.reviving = None
@@ -282,7 +284,7 @@ class Restoring:
             bodies[self._ports.number] = b""
         except StorageError:
             return None
-        if write.is_on_enough([member for member in write.placement.homes if member not in bodies]):
+        if write.is_on_enough([member for member in write.placement.write_replicas if member not in bodies]):
             return None
         return [copy for copy in map(_readable, dict.fromkeys(bodies.values())) if copy is not None]
 
@@ -297,14 +299,14 @@ class Restoring:
         blocks: dict[int, list[tuple[bytes, bytes]]] = {}
         for (_, placement), group in groups.items():
             pairs = [(write.key, write.body) for write in group]
-            for member in placement.homes:
+            for member in placement.write_replicas:
                 blocks.setdefault(member, []).extend(pairs)
         found = await self._blocks.write(blocks, _timeout_ms(sum([len(write.body) for write in writes])))
         not_new = {key for keys in found.values() for key in keys}
         stored: list[bool] = []
         for (_, placement), group in groups.items():
             stored += [group[0].is_on_enough(list(found))] * len(group)
-            is_missed = not all(member in found for member in placement.homes)
+            is_missed = not all(member in found for member in placement.write_replicas)
             for write in group:
                 write.is_missed, write.is_new = is_missed, not is_missed and write.key not in not_new
         return stored
@@ -360,11 +362,11 @@ class Restoring:
         def start(resume: Callable[[bool], None]) -> None:
             def on_both(values: list[Any]) -> None:
                 here, found = values
-                self._far_copies.send(write.key, write.body, flags, write.placement)
+                self._cross_region.send(write.key, write.body, flags, write.placement)
                 have = [member for member, answer in found.items() if answer.status == Status.OK]
                 resume(write.is_on_enough([*have, self._ports.number] if here else have))
 
-            others = [member for member in write.placement.other_homes if self._peers.usable(member)]
+            others = [member for member in write.placement.other_write_replicas if self._peers.usable(member)]
             elsewhere: Wait[Any] = answers(
                 self._peers,
                 others,
@@ -389,10 +391,12 @@ class Restoring:
         return Wait(start)
 
     def _serves(self) -> bool:
-        return not self._fence.reason and self._view.serves
+        return not self._read_only_mode.reason and self._view.serves
 
     def _refusal(self) -> Failure:
-        return Failure("unavailable", f"this node does not accept writes now: {self._fence.reason or 'it is starting'}")
+        return Failure(
+            "unavailable", f"this node does not accept writes now: {self._read_only_mode.reason or 'it is starting'}"
+        )
 
 
 def _readable(body: bytes) -> Record | None:
@@ -420,11 +424,11 @@ class _Restored:
             body = encode_record(record)  # Ballots count in the cluster that gave them.
         self.bucket: BucketView = view.bucket(name)
         self.reviving: Record | None = None
-        """The settled record, if expired cells would return without the siblings that lose."""
+        """The settled record, if expired elements would return without the siblings that lose."""
         bucket = self.bucket
         if len(record.siblings) > 1 and (bucket.last_write_wins or bucket.serialised or bucket.converting):
             kept = settled(record, "siblings", now_ms)
-            self.reviving = kept if revives_cells(kept, now_ms) else None
+            self.reviving = kept if revives_elements(kept, now_ms) else None
             body = encode_record(self._resolved(kept))
         elif trace and self.bucket.serialised:
             body = encode_register(record, NO_BALLOT, trace=trace)
@@ -451,7 +455,7 @@ class _Restored:
 
     def is_on_enough(self, members: Sequence[int]) -> bool:
         """True if W replicas of each side have it, or all of them in a region with fewer nodes."""
-        sides = self.placement.sides or (self.placement.homes,)
+        sides = self.placement.sides or (self.placement.write_replicas,)
         needed = self.bucket.needed(self.bucket.w, self.placement)
         return all(
             sum(number in members for number in side) >= min(w, len(side))

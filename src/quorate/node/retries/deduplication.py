@@ -30,11 +30,19 @@ from quorate.dynamo.versions.dotted_version_vectors import (
     resolve_last_write_wins,
 )
 from quorate.dynamo.versions.last_write_wins import BEATEN
-from quorate.dynamo.versions.record_types import BLIND, TOMBSTONE, Ending, Record, RecordHead, Sibling, VersionVector
+from quorate.dynamo.versions.record_types import (
+    BLIND,
+    TOMBSTONE,
+    DeduplicationEntry,
+    Record,
+    RecordHead,
+    Sibling,
+    VersionVector,
+)
 from quorate.dynamo.versions.version_vectors import covers, writes_after
 from quorate.node.retries.retention import is_time, may_have_dropped
 
-LookUp = Callable[[int], list[Ending]]
+LookUp = Callable[[int], list[DeduplicationEntry]]
 """The known endings of one key's operation."""
 
 _NOTHING: Final = Record({}, [])
@@ -49,14 +57,14 @@ def has_list(siblings: list[Sibling]) -> bool:
 
 
 def siblings_in(body: bytes) -> list[Sibling]:
-    """Of an encoded record, without decoding its cells. None of them if it is unreadable."""
+    """Of an encoded record, without decoding its elements. None of them if it is unreadable."""
     try:
         return _decode_head(body).siblings
     except msgspec.DecodeError:
         return []
 
 
-def new_endings(old: Record | None, new: Record) -> list[Ending]:
+def new_endings(old: Record | None, new: Record) -> list[DeduplicationEntry]:
     """What `new` lists as ended, and `old` did not.
 
     A name has only 40 bits, which is few for all writes of a busy key. So it gives way to the id, if `old` has that.
@@ -69,7 +77,7 @@ def new_endings(old: Record | None, new: Record) -> list[Ending]:
     for sibling in before.siblings:
         known.update([entry for entry in sibling.ended if entry != sibling.operation])
     ids = {name_of_operation(one.operation): one.operation for one in before.siblings if one.operation}
-    endings: list[Ending] = []
+    endings: list[DeduplicationEntry] = []
     for sibling in changed:
         entries = [ids.get(entry, entry) for entry in sibling.ended if entry not in known and not is_time(entry)]
         if len(before.siblings) > READ_OPERATIONS_MIN:
@@ -114,7 +122,7 @@ def may_have_dropped_since(earlier: tuple[int, ...], ended: tuple[int, ...]) -> 
     return len(set(ended).difference(earlier)) >= room // 2
 
 
-def covered(endings: list[Ending], clock: VersionVector) -> list[Ending]:
+def covered(endings: list[DeduplicationEntry], clock: VersionVector) -> list[DeduplicationEntry]:
     """An ending counts only where its write is known. Elsewhere, nothing would take the place of the hidden value."""
     return [one for one in endings if covers(clock, one[1], one[2])]
 
@@ -134,7 +142,7 @@ def with_names_restored(record: Record, look_up: LookUp, last_write_wins: bool) 
     siblings = [_naming(one, ended_at) for one in record.siblings]
     if siblings == record.siblings:
         return record
-    restored = Record(record.clock, siblings, record.cells)
+    restored = Record(record.clock, siblings, record.elements)
     if not last_write_wins:
         return restored
     return with_names_restored(resolve_last_write_wins(restored, True), look_up, True)  # For the new winner.

@@ -17,7 +17,7 @@ from xxhash import xxh3_64_intdigest
 from quorate.base.keyspace import prefix_end
 from quorate.base.ports import Engine, Space
 from quorate.dynamo.versions.dotted_version_vectors import name_of_operation
-from quorate.dynamo.versions.record_types import Ending, Record
+from quorate.dynamo.versions.record_types import DeduplicationEntry, Record
 from quorate.node.retries.deduplication import attempts_in_doubt, new_endings, with_names_restored
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.documents import opened, sealed
@@ -35,9 +35,9 @@ def _row(key: bytes, operation: int) -> bytes:
     return ENDINGS + _NAME.pack(xxh3_64_intdigest(key), operation)
 
 
-def endings_in(read: Callable[[bytes], bytes | None], key: bytes, operation: int) -> list[Ending]:
+def endings_in(read: Callable[[bytes], bytes | None], key: bytes, operation: int) -> list[DeduplicationEntry]:
     """The intact endings of an operation. `read` gives a row of the META space."""
-    found: list[Ending] = []
+    found: list[DeduplicationEntry] = []
     for entry in (operation, name_of_operation(operation)):
         if document := opened(read(_row(key, entry)) or b""):
             actor, counter, time = _WRITE.unpack(document)
@@ -45,7 +45,7 @@ def endings_in(read: Callable[[bytes], bytes | None], key: bytes, operation: int
     return found
 
 
-class EndingStore:
+class DeduplicationStore:
     """Of one node. Reads raise `StorageError`."""
 
     def __init__(self, engine: Engine, commits: CommitQueue) -> None:
@@ -63,16 +63,16 @@ class EndingStore:
             self._commits.put_meta(IN_DOUBT + key, b"1")
             self.on_doubt()
 
-    def add(self, key: bytes, endings: list[Ending]) -> None:
+    def add(self, key: bytes, endings: list[DeduplicationEntry]) -> None:
         """Store the endings that another node has sent."""
         self._queue(key, endings)
         self._commits.wait(False, no_waiter, None)
 
-    def _queue(self, key: bytes, endings: list[Ending]) -> None:
+    def _queue(self, key: bytes, endings: list[DeduplicationEntry]) -> None:
         for operation, actor, counter, time in endings:
             self._commits.put_meta(_row(key, operation), sealed(_WRITE.pack(actor, counter, time)))
 
-    def of(self, key: bytes, operation: int) -> list[Ending]:
+    def of(self, key: bytes, operation: int) -> list[DeduplicationEntry]:
         return endings_in(self._commits.get_meta, key, operation)
 
     def applied(self, key: bytes, record: Record, last_write_wins: bool) -> Record:

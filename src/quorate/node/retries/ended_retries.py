@@ -39,7 +39,9 @@ def question_before(
     storage = coordinator.storage
     try:
         held = (
-            storage.records.previous(key)[0] if placement.coordinates else storage.hints.held(placement.homes, key)[0]
+            storage.records.previous(key)[0]
+            if placement.coordinates
+            else storage.hints.held(placement.write_replicas, key)[0]
         )
     except StorageError:
         return None  # The put reports it.

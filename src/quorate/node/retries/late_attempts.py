@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from quorate.base.errors import StorageError
 from quorate.base.limits import ENDINGS_ANSWERS_MAX, ENDINGS_ASKED_MAX, ENDINGS_CHUNK_ROWS, ENDINGS_WAIT_MS
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.ring.view import ClusterView
@@ -28,7 +28,7 @@ from quorate.net.waits import admission, answers, pause, run, survive
 from quorate.node.regions.messages import BacklogAsk
 from quorate.node.retries.deduplication import attempts_in_doubt, covered
 from quorate.node.retries.deduplication_store import ENDINGS
-from quorate.node.retries.messages import EndingsAsk, EndingsReply
+from quorate.node.retries.messages import DeduplicationAsk, DeduplicationReply
 from quorate.storage.commit_queue import no_waiter
 
 log = logging.getLogger(__name__)
@@ -59,10 +59,10 @@ class LateAttempts:
     """Of one node."""
 
     def __init__(
-        self, ports: Ports, fence: Fence, view: ClusterView, peers: Peers, load: Load, storage: Storage
+        self, ports: Ports, read_only_mode: ReadOnlyMode, view: ClusterView, peers: Peers, load: Load, storage: Storage
     ) -> None:
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._peers = peers
         self._load = load
@@ -74,7 +74,11 @@ class LateAttempts:
         """The last pass has left keys about which not all members have answered."""
         storage.endings.on_doubt = self._on_doubt
         peers.dispatch.register(
-            {EndingsAsk: self._on_ask, BacklogAsk: self._on_backlog_ask, EndingsReply: peers.dispatch.on_reply}
+            {
+                DeduplicationAsk: self._on_ask,
+                BacklogAsk: self._on_backlog_ask,
+                DeduplicationReply: peers.dispatch.on_reply,
+            }
         )
 
     def start(self) -> None:
@@ -104,7 +108,9 @@ class LateAttempts:
         key, peers = question.key, self._peers
         members = [one for one in self._unasked(question) if peers.usable(one)]
         work_ms = min(ENDINGS_WAIT_MS, max(1, left_ms / 2) - peers.patience_ms(members))
-        replies = await answers(peers, members, lambda number: EndingsAsk(number, key, question.operations), work_ms)
+        replies = await answers(
+            peers, members, lambda number: DeduplicationAsk(number, key, question.operations), work_ms
+        )
         if self._stopped:
             return False
         answered = self._members_that_answered(question)
@@ -133,7 +139,7 @@ class LateAttempts:
 
     def _members_that_answered(self, question: Question) -> set[int]:
         last = self._answered.get(question.key)
-        if last is None or self._fence.broken:  # A broken disk has not kept their endings.
+        if last is None or self._read_only_mode.broken:  # A broken disk has not kept their endings.
             return set()
         return last[1] if (last[0].dots, last[0].operations) == (question.dots, question.operations) else set()
 
@@ -147,13 +153,13 @@ class LateAttempts:
     def _was_apart(self) -> bool:
         return bool(self._missing()) or self._peers.apart_since_ms((), EXPIRED_KEPT_MS) > 0
 
-    def _on_ask(self, member: int, message: EndingsAsk, age_ms: float) -> None:
+    def _on_ask(self, member: int, message: DeduplicationAsk, age_ms: float) -> None:
         try:
             found = [one for asked in message.operations for one in self._storage.endings.of(message.key, asked)]
         except StorageError:
-            self._peers.send(member, EndingsReply(message.id, Status.FENCED))
+            self._peers.send(member, DeduplicationReply(message.id, Status.FENCED))
         else:
-            self._peers.send(member, EndingsReply(message.id, Status.OK, found))
+            self._peers.send(member, DeduplicationReply(message.id, Status.OK, found))
 
     # Stored records.
 
@@ -207,7 +213,7 @@ class LateAttempts:
         return is_complete
 
     def _may_write(self) -> bool:
-        return not self._stopped and not self._fence.broken
+        return not self._stopped and not self._read_only_mode.broken
 
     # Old endings.
 
@@ -233,11 +239,11 @@ class LateAttempts:
     def _has_backlog(self) -> bool:
         """True if this node may hold an attempt that has not met the writes which have replaced it."""
         old_ms = self._ports.clock.monotonic_ms() - _COLLECT_INTERVAL_MS
-        has_old_hints = any(count.since_ms < old_ms for count in self._storage.hints.by_home.values())
-        return has_old_hints or self._lacks_answers or bool(self._fence.reason) or self._was_apart()
+        has_old_hints = any(count.since_ms < old_ms for count in self._storage.hints.by_replica.values())
+        return has_old_hints or self._lacks_answers or bool(self._read_only_mode.reason) or self._was_apart()
 
     def _on_backlog_ask(self, member: int, message: BacklogAsk, age_ms: float) -> None:
-        self._peers.send(member, EndingsReply(message.id, Status.NOT_READY if self._has_backlog() else Status.OK))
+        self._peers.send(member, DeduplicationReply(message.id, Status.NOT_READY if self._has_backlog() else Status.OK))
 
     async def _collect(self) -> None:
         start, before = ENDINGS, (self._ports.clock.wall_ms() - EXPIRED_KEPT_MS) << LOGICAL_BITS

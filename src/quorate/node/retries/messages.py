@@ -14,11 +14,11 @@ from quorate.base.ranges import (
     Hash,
     StorageKey,
 )
-from quorate.dynamo.versions.record_types import Ending
+from quorate.dynamo.versions.record_types import DeduplicationEntry
 from quorate.net.messages import PeerMessage, PeerReply
 
 
-class EndingsAsk(PeerMessage, frozen=True, tag=233):
+class DeduplicationAsk(PeerMessage, frozen=True, tag=233):
     """Which writes have ended these operations (`node.retries.deduplication`)?"""
 
     id: Count
@@ -26,5 +26,5 @@ class EndingsAsk(PeerMessage, frozen=True, tag=233):
     operations: Annotated[list[Hash], Meta(max_length=ENDINGS_ASKED_MAX)]
 
 
-class EndingsReply(PeerReply, frozen=True, tag=234):
-    endings: Annotated[list[Ending], Meta(max_length=2 * ENDINGS_ASKED_MAX)] = []
+class DeduplicationReply(PeerReply, frozen=True, tag=234):
+    endings: Annotated[list[DeduplicationEntry], Meta(max_length=2 * ENDINGS_ASKED_MAX)] = []

@@ -1,5 +1,6 @@
 """Reads the other replicas of a key, so that its coordinator can judge a repeated write (`repeats`), or has all the
-totals that a partial context has seen (`node.crdt.sums`), or the cells that a context spares (`node.expiry.unread`)."""
+totals that a partial context has seen (`node.crdt.sums`), or the elements that a context spares (`node.expiry.unread`).
+"""
 
 from __future__ import annotations
 
@@ -72,7 +73,7 @@ async def _catch_up(
 
 
 def _lacks_version(coordinator: Coordinator, key: bytes, request: PutRequest) -> bool:
-    """True if the put needs expired cells or retries of the version that was read, perhaps in another region."""
+    """True if the put needs expired elements or retries of the version that was read, perhaps in another region."""
     context = request.context
     if context is None or not needs_version(context):
         return False

@@ -6,7 +6,7 @@ other replicas hold, in every region. If it cannot reach enough of them, the out
 The exception is a retry within the call that sent the first attempt, when nodes fail under it. Puts are always
 accepted, and every write that such a retry could undo is concurrent with the call.
 
-A write of cells leaves the value or tombstone before it in place. So cells beside an earlier attempt may be newer
+A write of elements leaves the value or tombstone before it in place. So elements beside an earlier attempt may be newer
 writes, which must stay, or older ones that it had missed, which must go. That outcome is unknown too.
 """
 
@@ -57,7 +57,7 @@ def needs_read(coordinator: Coordinator, placement: Placement, key: bytes, reque
 
 
 def needs_version(context: Context) -> bool:
-    """True if a put with this context must build on the version that was read: it spares expired cells of it
+    """True if a put with this context must build on the version that was read: it spares expired elements of it
     (`node.expiry.unread`), or passes on more retries than a token holds (`node.retries.retention`)."""
     return context.since > 0 or is_long(context.ended)
 
@@ -80,7 +80,7 @@ def judge(
             context_after_put(unread(record, seen), seen, None, key_hash(key), since), len(unbeaten(record.siblings))
         )
         return result, encode_record(record), found[1], NO_PREVIOUS, False
-    if record is not None and _stands_beside_cells(record, request):
+    if record is not None and _stands_beside_elements(record, request):
         return Failure("unknown", FORGOTTEN)
     if record is not None and has_lost(record, request.operation) and not _may_win_again(request):
         return Failure("unknown", FORGOTTEN)
@@ -126,15 +126,15 @@ def _may_miss_a_register(coordinator: Coordinator, placement: Placement, key: by
     """
     if not context.marks or PARTIAL in context.marks:
         return False
-    if placement.coordinates and split_storage_key(key)[0] not in coordinator.filling.partitions:
+    if placement.coordinates and split_storage_key(key)[0] not in coordinator.bootstrap.partitions:
         return False
     written_ms = (context.time >> LOGICAL_BITS) - coordinator.ports.options.clock_skew_max_ms
     return 0 < coordinator.rings.left_none_ms >= written_ms
 
 
-def _stands_beside_cells(record: Record, request: PutRequest) -> bool:
-    """True if `record` holds an earlier attempt at `request`, and cells that a repeat would remove."""
-    if request.context is not None or not has_names(record.cells) or has_ended(record, request.operation):
+def _stands_beside_elements(record: Record, request: PutRequest) -> bool:
+    """True if `record` holds an earlier attempt at `request`, and elements that a repeat would remove."""
+    if request.context is not None or not has_names(record.elements) or has_ended(record, request.operation):
         return False
     return done_before(record, request) is not None
 

@@ -41,7 +41,7 @@ from quorate.base.limits import (
     IN_FLIGHT_REQUESTS_MAX,
 )
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.gather import Answers
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
@@ -97,7 +97,7 @@ class TombstoneCollector:
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
         peers: Peers,
         load: Load,
@@ -106,7 +106,7 @@ class TombstoneCollector:
     ) -> None:
         """`guests()`: is any node connected that has left the cluster, and may still hand over what it holds?"""
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._peers = peers
         self._load = load
@@ -212,7 +212,7 @@ class TombstoneCollector:
         """Those of `entries` that every member has confirmed, this one included. Raises `StorageError`."""
         others, version = self._others(), terms.ring_version
         out_of_reach = [member for member in others if not self._peers.usable(member)]
-        if out_of_reach or self._fence.broken or self._view.version != version:
+        if out_of_reach or self._read_only_mode.broken or self._view.version != version:
             self._prevented_by = out_of_reach
             return []
 
@@ -263,7 +263,7 @@ class TombstoneCollector:
         version, horizon_ms, whole = proof.terms.ring_version, proof.terms.horizon_ms, proof.terms.whole
         try:
             entries = await self._confirmed_by_all(proof.entries(), proof.terms, again=True)
-            if not entries or self._fence.broken or self._view.version != version:
+            if not entries or self._read_only_mode.broken or self._view.version != version:
                 self._ports.count("collections_given_up")
                 self._stuck += proof.overdue
                 return
@@ -371,7 +371,7 @@ class TombstoneCollector:
         status = Status.OK
         if message.ring_version != self._view.version:
             status = Status.STALE_RING
-        elif self._fence.broken:
+        elif self._read_only_mode.broken:
             status = Status.FENCED
         elif self._storage.commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX:
             status = Status.OVERLOADED
@@ -397,7 +397,7 @@ class TombstoneCollector:
                 if whole or ((record := _decoded(stored)) is not None and collectable(record, horizon_ms)):
                     places.append(place)
         hints = self._storage.hints
-        if not (hints.by_home or hints.in_memory):
+        if not (hints.by_replica or hints.in_memory):
             return places
         return [place for place in places if not hints.holds(entries[place][0])]
 
@@ -444,7 +444,7 @@ class TombstoneCollector:
             while end < limit and entries[end][0].startswith(prefix):
                 end += 1
             bucket = self._view.bucket_of(key)
-            yield bucket, bucket.placement_of(key).keepers, range(first, end)
+            yield bucket, bucket.placement_of(key).all_replicas, range(first, end)
             first = end
 
     def _unchanged(self, entries: Sequence[Entry], places: range, bucket: BucketView) -> list[tuple[int, Stored]]:

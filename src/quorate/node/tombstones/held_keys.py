@@ -13,12 +13,12 @@ from collections.abc import Callable, Mapping
 from quorate.base.errors import DamagedRecord, PeerError, StorageError
 from quorate.base.limits import HOLDS_ENTRIES_MAX, IN_FLIGHT_REQUESTS_MAX
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.node.tombstones.stamps import NONE, Stamps
 
@@ -29,20 +29,20 @@ class HeldKeys:
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
-        rings: RingKeeper,
+        rings: CurrentRing,
         storage: Storage,
-        filling: Filling,
+        bootstrap: Bootstrap,
         meet: Callable[[Mapping[int, Stamps]], None],
     ) -> None:
         """`meet(stamps)`: a peer knows these collections."""
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._rings = rings
         self._storage = storage
-        self._filling = filling
+        self._bootstrap = bootstrap
         self._meet = meet
 
     def on_holds_ask(self, member: int, message: HoldsAsk, age_ms: float) -> None:
@@ -57,7 +57,7 @@ class HeldKeys:
                 self._ports.transport.send(member, HoldsReply(message.id, Status.STALE_RING, []))
             return
         if (
-            self._fence.broken
+            self._read_only_mode.broken
             or not self._view.serves
             or self._storage.commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX
         ):
@@ -89,7 +89,7 @@ class HeldKeys:
         A store that missed no collection has all old copies that there are, also while it is filled: it was set back by
         less than the peer, and lacks only what is younger. A new disk has missed them all.
         """
-        return partition not in (self._storage.stamps.missed if strictly else self._filling.held_back)
+        return partition not in (self._storage.stamps.missed if strictly else self._bootstrap.held_back)
 
     def _holds(self, key: bytes, digest: int) -> bool:
         try:

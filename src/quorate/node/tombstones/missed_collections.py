@@ -11,7 +11,7 @@ have. It finds out when it introduces itself (`node.tombstones.stamps`), and the
    collected. The others it offers to the key's other replicas, and it removes what none of them holds just so: that was
    deleted, or overwritten, and comes back from them if it was not. Which replicas there are, only the newest ring says
    that any peer goes by: this store's own may be as old as its copies.
-4. From then on it takes part again, and is filled by exchanges (`filling`) before it counts for reads.
+4. From then on it takes part again, and is filled by exchanges (`bootstrap`) before it counts for reads.
 
 If all replicas of a key were set back, nobody can tell what was deleted since. Then the one that took part in the
 latest collections keeps what it has, and the others go by it: a cluster restored from its backups empties nothing.
@@ -45,12 +45,12 @@ from quorate.base.keyspace import bucket_name, is_storage_key, prefix_end, split
 from quorate.base.limits import COLLECT_TIMEOUT_MS, HOLDS_ENTRIES_MAX, SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, ReadReply, Write, WriteReply
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import decode_record
@@ -84,26 +84,26 @@ Found = dict[Entry, Callable[[], object]]
 
 
 class MissedCollections:
-    """Of one node. `Filling.held_back` is empty in a healthy one."""
+    """Of one node. `Bootstrap.held_back` is empty in a healthy one."""
 
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
         peers: Peers,
         load: Load,
         storage: Storage,
-        filling: Filling,
+        bootstrap: Bootstrap,
         introductions: Introductions,
     ) -> None:
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._load = load
         self._peers = peers
         self._storage = storage
-        self._filling = filling
+        self._bootstrap = bootstrap
         self._introductions = introductions
         self._has_met = False
         """Was there any peer in this incarnation of the node? If not, its memory holds nothing of an earlier one, and
@@ -139,8 +139,8 @@ class MissedCollections:
         before, self._properties = self._properties, self._view.metadata.read_table().all_properties()
         converted = _leaves_none(before, self._properties) and self._may_be_older()
         version, self._version = self._version, self._view.version
-        holds_any = not self._storage.trees.empty() or bool(self._storage.hints.by_home)
-        freed = holds_any and version < (self._view.bucket_generations.freed or 0)
+        holds_any = not self._storage.trees.empty() or bool(self._storage.hints.by_replica)
+        freed = holds_any and version < (self._view.bucket_epochs.freed or 0)
         planned = holds_any and self._view.is_member and version < (self._view.metadata.last_conversion or 0)
         if not (converted or planned or freed):
             return
@@ -157,7 +157,7 @@ class MissedCollections:
     def _may_be_older(self) -> bool:
         """With `durability=fsync`, a recent snapshot is not filled at first. The node only abstains."""
         abstains = self._storage.registers.abstains(storage_key(0, DEFAULTS, b""))
-        return (abstains or bool(self._filling.partitions)) and not self._storage.trees.empty()
+        return (abstains or bool(self._bootstrap.partitions)) and not self._storage.trees.empty()
 
     def stop(self) -> None:
         self._stopped = True
@@ -176,7 +176,7 @@ class MissedCollections:
     def meet(self, stamps: Mapping[int, Stamps]) -> None:
         """Learn what a peer knows of collections. Raises `StorageError`."""
         now_ms = self._ports.clock.monotonic_ms()
-        holds_nothing = self._storage.trees.empty() and not self._storage.hints.by_home
+        holds_nothing = self._storage.trees.empty() and not self._storage.hints.by_replica
         news = self._storage.stamps.meet(stamps, 0 if holds_nothing else self._ports.number)
         if news:
             self._storage.commits.wait(False, no_waiter, None)
@@ -199,16 +199,16 @@ class MissedCollections:
                 len(partitions),
                 self._view.ring.partitions,
             )
-        self._filling.held_back.update(dict.fromkeys(partitions, True))
+        self._bootstrap.held_back.update(dict.fromkeys(partitions, True))
         self._peers.dispatch.screen((Read, Write, PartialWrite, HintedRead, HintedWrite), self._refuses)
-        self._filling.begin(partitions)
+        self._bootstrap.begin(partitions)
         if not self._running:
             self._running = True
             run(self._until_caught_up(), lambda _: None)
 
     def _refuses(self, member: int, message: Read | Write | PartialWrite | HintedRead | HintedWrite) -> bool:
         """Answer a request for a partition that is held back."""
-        if int.from_bytes(message.key[:2], "big") not in self._filling.held_back:
+        if int.from_bytes(message.key[:2], "big") not in self._bootstrap.held_back:
             return False
         kind = ReadReply if isinstance(message, Read | HintedRead) else WriteReply
         self._ports.transport.send(member, kind(message.id, Status.NOT_READY))
@@ -217,7 +217,7 @@ class MissedCollections:
     async def _until_caught_up(self) -> None:
         while (self._storage.stamps.missed or self._missed_conversion) and not self._stopped:
             is_due = self._ports.clock.monotonic_ms() >= self._due_ms and self._view.version >= self._newest_ring
-            if is_due and not self._fence.broken:
+            if is_due and not self._read_only_mode.broken:
                 await survive(self._ports, self._look())
             await pause(self._ports, CHECK_INTERVAL_MS)
         self._running = False
@@ -225,11 +225,11 @@ class MissedCollections:
     async def _look(self) -> None:
         """Get rid of old copies wherever that is possible now."""
         try:
-            for partition in list(self._filling.held_back):
+            for partition in list(self._bootstrap.held_back):
                 if await self._without_old_copies(partition):
                     self._release(partition)
             self._catch_up()
-            if self._missed_conversion and not self._filling.held_back:
+            if self._missed_conversion and not self._bootstrap.held_back:
                 self._storage.commits.put_meta(CONVERSION_KEY, None)  # After the removals.
                 if self._missed_freeing:
                     self._storage.commits.put_meta(FREEING_KEY, None)
@@ -242,10 +242,10 @@ class MissedCollections:
 
     def _release(self, partition: int) -> None:
         """Nothing here is older than what was collected: take part again."""
-        self._filling.release(partition)
+        self._bootstrap.release(partition)
         if self._eldest.pop(partition, False):
-            self._filling.finish(partition)
-        if not self._filling.held_back:
+            self._bootstrap.finish(partition)
+        if not self._bootstrap.held_back:
             self._peers.dispatch.unscreen()
 
     def _catch_up(self) -> None:
@@ -253,7 +253,7 @@ class MissedCollections:
         done = [
             p
             for p in self._storage.stamps.missed
-            if p not in self._filling.held_back and p not in self._filling.partitions
+            if p not in self._bootstrap.held_back and p not in self._bootstrap.partitions
         ]
         for partition in done:
             self._storage.stamps.catch_up(partition)
@@ -269,7 +269,7 @@ class MissedCollections:
         stamps, view, prefix = self._storage.stamps, self._view, partition.to_bytes(2, "big")
         version = view.version
         stamp = stamps.missed.get(partition, 0)
-        for home in (0, *self._storage.hints.by_home):  # 0: this node's own records.
+        for home in (0, *self._storage.hints.by_replica):  # 0: this node's own records.
             after = b""
             while True:
                 found, after = self._old_hints(home, prefix, after) if home else self._old_records(prefix, after)
@@ -314,7 +314,7 @@ class MissedCollections:
         return found, page[-1][0] if page else b""
 
     def _is_old(self, key: bytes, body: bytes) -> bool:
-        if self._missed_freeing and bucket_name(split_storage_key(key)[1]) not in self._view.bucket_generations.buckets:
+        if self._missed_freeing and bucket_name(split_storage_key(key)[1]) not in self._view.bucket_epochs.buckets:
             return True
         try:
             if self._missed_conversion and self._has_old_ballot(key, decode_register(body).ballot):
@@ -332,11 +332,11 @@ class MissedCollections:
         version = self._view.version
         groups: dict[tuple[int, ...], list[Entry]] = {}
         for key, digest in found:
-            homes = self._view.placement_of(key).keepers
-            groups.setdefault(homes, []).append((key, digest))
-        for homes, entries in groups.items():
+            write_replicas = self._view.placement_of(key).all_replicas
+            groups.setdefault(write_replicas, []).append((key, digest))
+        for write_replicas, entries in groups.items():
             await admission(self._ports, self._load.background, 1 + len(entries) // SCAN_RECORDS_PER_OPERATION)
-            kept = await self._kept(partition, homes, entries, version)
+            kept = await self._kept(partition, write_replicas, entries, version)
             if kept is None or self._view.version != version:
                 return False
             for place, entry in enumerate(entries):
@@ -346,11 +346,11 @@ class MissedCollections:
         return True
 
     async def _kept(
-        self, partition: int, homes: tuple[int, ...], entries: list[Entry], version: int
+        self, partition: int, write_replicas: tuple[int, ...], entries: list[Entry], version: int
     ) -> frozenset[int] | None:
         """The places of `entries` that are not to be removed; None if nobody can tell."""
         stamp = self._storage.stamps.missed.get(partition, 0)
-        others = [home for home in homes if home != self._ports.number]
+        others = [home for home in write_replicas if home != self._ports.number]
 
         def question(number: int) -> Message:
             return HoldsAsk(number, COLLECT_TIMEOUT_MS, version, entries, stamp)
@@ -361,7 +361,7 @@ class MissedCollections:
             return frozenset(place for reply in whole for place in reply.places)
         mine = self._storage.stamps.stamps.get(partition, NONE)[0]
         missed_more = [r for r in found.values() if r.status == Status.NOT_READY and r.confirmed <= mine]
-        if len(others) == len(homes) or len(missed_more) < len(others):
+        if len(others) == len(write_replicas) or len(missed_more) < len(others):
             return None
         if others:
             self._eldest[partition] = True

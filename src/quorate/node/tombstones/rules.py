@@ -103,7 +103,7 @@ def collectable(record: Record, horizon_ms: int) -> bool:
     A record without siblings, which only a bucket that changed from siblings to last-write-wins in the midst of a
     collection can get, is nothing but dead.
     """
-    if record.cells:
+    if record.elements:
         return collected(record, horizon_ms) is not record
     if len(record.siblings) == 1:
         return dead_since_ms(record.siblings[0]) < horizon_ms
@@ -138,18 +138,18 @@ def may_be_collected(record: Record, stamp: int) -> bool:
 def collected(record: Record, horizon_ms: int) -> Record | None:
     """`record` without the siblings that have been dead since before `horizon_ms`; None if nothing would be left.
 
-    Cells go all at once, with the last of the record: another replica may know of a longer lifetime. So do the strings
-    that share their lifetime (`node.expiry.key_epochs`). Only trees of marks go earlier.
+    Elements go all at once, with the last of the record: another replica may know of a longer lifetime. So do the
+    strings that share their lifetime (`node.expiry.key_epochs`). Only trees of marks go earlier.
 
     The same object if there is nothing to collect. To drop dead siblings is always safe; to drop trees of marks or the
     whole record takes proof.
     """
-    if len(record.siblings) == 1 and not record.cells:
+    if len(record.siblings) == 1 and not record.elements:
         return None if dead_since_ms(record.siblings[0]) < horizon_ms else record
     since_ms = _dead_since_each(record.siblings)
     left = [sibling for place, sibling in enumerate(record.siblings) if since_ms[place] >= horizon_ms]
-    is_old = latest_time(record.cells) >> LOGICAL_BITS < horizon_ms
-    if has_names(record.cells):
+    is_old = latest_time(record.elements) >> LOGICAL_BITS < horizon_ms
+    if has_names(record.elements):
         if context_of(record).time >> LOGICAL_BITS < horizon_ms and not lives(record, horizon_ms - 1):
             return None
         standing = unbeaten(record.siblings)
@@ -157,5 +157,9 @@ def collected(record: Record, horizon_ms: int) -> Record | None:
             left = [sibling for sibling in record.siblings if sibling in standing or sibling in left]
     elif not left and is_old:
         return None
-    cells = mark_trees.collected(record.cells, horizon_ms)
-    return record if len(left) == len(record.siblings) and cells is record.cells else Record(record.clock, left, cells)
+    elements = mark_trees.collected(record.elements, horizon_ms)
+    return (
+        record
+        if len(left) == len(record.siblings) and elements is record.elements
+        else Record(record.clock, left, elements)
+    )

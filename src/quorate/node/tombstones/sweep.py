@@ -46,11 +46,11 @@ from quorate.base.limits import (
 )
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Read, Write
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
@@ -80,21 +80,21 @@ class Sweep:
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
         peers: Peers,
         load: Load,
         storage: Storage,
-        filling: Filling,
+        bootstrap: Bootstrap,
         collector: TombstoneCollector,
     ) -> None:
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._peers = peers
         self._load = load
         self._storage = storage
-        self._filling = filling
+        self._bootstrap = bootstrap
         self._collector = collector
         self._dead: list[tuple[bytes, int, int, Record]] = []
         """(storage key, digest, size, record) of those in the current chunk that have something to collect."""
@@ -152,7 +152,7 @@ class Sweep:
         await pause(self._ports, self.interval_ms() * (0.1 + 0.9 * self._ports.rng.random()))
         while not self._stopped:
             begun_ms = self._ports.clock.monotonic_ms()
-            if not self._fence.broken:
+            if not self._read_only_mode.broken:
                 await survive(self._ports, self.sweep_once())
             elapsed_ms = self._ports.clock.monotonic_ms() - begun_ms
             await pause(self._ports, max(SWEEP_PAUSE_MS, self.interval_ms() - elapsed_ms))
@@ -266,7 +266,7 @@ class Sweep:
                 self._note_stray(key, digest)
             elif bucket.serialised and pending_in(body) is not None:
                 self._storage.registers.note_pending(key, body)
-            elif placement.keepers[0] == self._ports.number and self._view.ring.transition is None:
+            elif placement.all_replicas[0] == self._ports.number and self._view.ring.transition is None:
                 record = decode_record(body)
                 if self._is_over(key, bucket, record, horizon_ms):
                     self._dead.append((key, digest, len(stored), record))
@@ -295,7 +295,7 @@ class Sweep:
     def _drops(self, key: bytes) -> bool:
         """May this node forget what it holds under `key`, by rule D of `node.membership.plans.advance`?"""
         view = self._view
-        if not view.serves or view.ring.transition is not None or key[0] << 8 | key[1] in self._filling.held_back:
+        if not view.serves or view.ring.transition is not None or key[0] << 8 | key[1] in self._bootstrap.held_back:
             return False
         try:
             stays = self._storage.lone_spans.holds(key) or self._storage.withheld.holds(key)
@@ -319,7 +319,7 @@ class Sweep:
     async def _drop_siblings(self, buckets: list[bytes]) -> None:
         """Go through what these buckets hold, without waiting for the next pass."""
         for partition in range(self._view.ring.partitions):
-            for bucket in buckets if not self._fence.broken else []:
+            for bucket in buckets if not self._read_only_mode.broken else []:
                 start = storage_key(partition, bucket, b"") if bucket != DEFAULTS else partition.to_bytes(2, "big")
                 try:
                     await self._walk(start, prefix_end(start))
@@ -352,10 +352,10 @@ class Sweep:
         while (left or self._expects_withheld()) and self._view.ring.transition is None and not self._stopped:
             read = 0
             for partition in left:
-                if self._fence.broken or self._view.ring.transition is not None:
+                if self._read_only_mode.broken or self._view.ring.transition is not None:
                     break
-                homes = [strays.keepers for strays in self._strays_of(partition)]
-                if not all(self._are_enough(sum(map(self._peers.usable, those)), those) for those in homes):
+                write_replicas = [strays.all_replicas for strays in self._strays_of(partition)]
+                if not all(self._are_enough(sum(map(self._peers.usable, those)), those) for those in write_replicas):
                     continue
                 try:
                     read += await self._clear_partition(partition)
@@ -377,12 +377,12 @@ class Sweep:
 
     def _expects_withheld(self) -> bool:
         """Withheld hints become records (`handoff`)."""
-        return self._storage.withheld.given_up and bool(self._storage.hints.by_home)
+        return self._storage.withheld.given_up and bool(self._storage.hints.by_replica)
 
-    def _are_enough(self, count: int, homes: tuple[int, ...]) -> bool:
-        """May this node forget what so many of its `homes` have? Usually all have to. A node that has left the cluster
-        does not wait for a minority that is away: a majority makes a write, and repairs the others."""
-        return count == len(homes) or (not self._view.is_member and count > len(homes) // 2)
+    def _are_enough(self, count: int, write_replicas: tuple[int, ...]) -> bool:
+        """May this node forget what so many of its `write_replicas` have? Usually all have to. A node that has left the
+        cluster does not wait for a minority that is away: a majority makes a write, and repairs the others."""
+        return count == len(write_replicas) or (not self._view.is_member and count > len(write_replicas) // 2)
 
     def kept_no_more(self) -> list[int]:
         """Partitions that hold something that this node does not keep, and does not withhold."""
@@ -407,33 +407,33 @@ class Sweep:
         version = self._view.version
         groups: dict[tuple[int, ...], list[Entry]] = {}
         for entry in filter(lambda found: self._drops(found[0]), entries):
-            groups.setdefault(self._placed(entry[0])[1].keepers, []).append(entry)
-        for homes, group in groups.items():
+            groups.setdefault(self._placed(entry[0])[1].all_replicas, []).append(entry)
+        for write_replicas, group in groups.items():
             for first in range(0, len(group), HOLDS_ENTRIES_MAX):
                 batch = group[first : first + HOLDS_ENTRIES_MAX]
                 await admission(self._ports, self._load.background, 1 + len(batch) // SCAN_RECORDS_PER_OPERATION)
                 if self._view.version != version:
                     return
-                await self._ask_holders(homes, batch, version)
+                await self._ask_holders(write_replicas, batch, version)
 
-    async def _ask_holders(self, homes: tuple[int, ...], batch: list[Entry], version: int) -> None:
+    async def _ask_holders(self, write_replicas: tuple[int, ...], batch: list[Entry], version: int) -> None:
 
         def question(number: int) -> Message:
             return HoldsAsk(number, COLLECT_TIMEOUT_MS, version, batch)
 
-        replies = await answers(self._peers, homes, question, COLLECT_TIMEOUT_MS)
+        replies = await answers(self._peers, write_replicas, question, COLLECT_TIMEOUT_MS)
         held = {home: frozenset(found.places) for home, found in replies.items() if found.status == Status.OK}
         for place, (key, digest) in enumerate(batch):
             lacking = [home for home, places in held.items() if place not in places]
             if self._view.version != version:
                 return
             given = not lacking or await self._give(lacking, key, digest)
-            if given and self._are_enough(len(held), homes) and self._view.version == version:
+            if given and self._are_enough(len(held), write_replicas) and self._view.version == version:
                 self._storage.records.remove(key, digest, no_waiter, None)
                 self._ports.count("strays_handed_over")
 
-    async def _give(self, homes: list[int], key: bytes, digest: int) -> bool:
-        """Send a record to `homes`: have all taken it in?"""
+    async def _give(self, write_replicas: list[int], key: bytes, digest: int) -> bool:
+        """Send a record to `write_replicas`: have all taken it in?"""
         await admission(self._ports, self._load.background, 1)
         bucket, placement = self._placed(key)
         try:
@@ -446,18 +446,21 @@ class Sweep:
         if not (self._view.is_member or bucket.serialised) and _has_ballot(body):
             # This node may have missed the change of `conflicts`. Merged into another copy, a lost proposal would win.
             found = await answers(
-                self._peers, homes, lambda id: Read(id, COLLECT_TIMEOUT_MS, version, key, False), COLLECT_TIMEOUT_MS
+                self._peers,
+                write_replicas,
+                lambda id: Read(id, COLLECT_TIMEOUT_MS, version, key, False),
+                COLLECT_TIMEOUT_MS,
             )
             if any(reply.status == Status.OK for reply in found.values()):
                 return True
-            if sum(reply.status == Status.ABSENT for reply in found.values()) < len(homes):
+            if sum(reply.status == Status.ABSENT for reply in found.values()) < len(write_replicas):
                 return False
 
         def question(number: int) -> Message:
             return Write(number, COLLECT_TIMEOUT_MS, version, key, body, bucket.flags)
 
-        replies = await answers(self._peers, homes, question, COLLECT_TIMEOUT_MS)
-        return all(home in replies and replies[home].status == Status.OK for home in homes)
+        replies = await answers(self._peers, write_replicas, question, COLLECT_TIMEOUT_MS)
+        return all(home in replies and replies[home].status == Status.OK for home in write_replicas)
 
 
 def _has_ballot(body: bytes) -> bool:

@@ -23,7 +23,7 @@ class Witnesses:
         self.needed = needed
         self._missing = list(placement.others)
         self._stored = int(placement.coordinates)
-        self._complete = placement.coordinates and not coordinator.filling.may_lack_writes(key)
+        self._complete = placement.coordinates and not coordinator.bootstrap.may_lack_writes(key)
 
     def on_stored(self, member: int, complete: bool) -> None:
         if member in self._missing:
@@ -54,7 +54,7 @@ def witnesses_of(
             return witnesses
         return Witnesses(coordinator, placement, key, 1)
     # One replica is enough for a value that expires: what it misses stays as a sibling, and nothing deleted returns.
-    if placement.coordinates and not coordinator.filling.holds_back(key[0] << 8 | key[1], bucket.scheme):
+    if placement.coordinates and not coordinator.bootstrap.holds_back(key[0] << 8 | key[1], bucket.scheme):
         return None
     return Witnesses(coordinator, placement, key, 1)
 

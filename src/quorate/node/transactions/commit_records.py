@@ -17,7 +17,7 @@ from typing import Final
 from quorate.base import limits
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.requests import PutRequest
-from quorate.dynamo.versions.record_types import CommitMark, KeyName, Step
+from quorate.dynamo.versions.record_types import CommitRecord, KeyName, Step
 from quorate.net.waits import Wait, run, together
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.protocol import APPLY, FORGET
@@ -37,7 +37,7 @@ class _Primary:
         """Of the latest mark."""
         self.finished: list[int] = []
         """The transactions whose marks are no longer needed."""
-        self.unsynced: CommitMark | None = None
+        self.unsynced: CommitRecord | None = None
         """A power failure could bring back its intents."""
 
 
@@ -51,20 +51,20 @@ class OwnMarks:
         """The oldest comes first."""
         self._is_looking = False
 
-    def unsynced(self, primary: KeyName) -> CommitMark | None:
+    def unsynced(self, primary: KeyName) -> CommitRecord | None:
         """Ask before storing intents, and pass the result to `removable`."""
         known = self._primaries.get(primary)
         return None if known is None else known.unsynced
 
-    def removable(self, primary: KeyName, unsynced: CommitMark | None, prepared: Collection[KeyName]) -> list[int]:
+    def removable(self, primary: KeyName, unsynced: CommitRecord | None, prepared: Collection[KeyName]) -> list[int]:
         """The transactions whose marks a commit may remove. It has synced its intents in the keys `prepared`."""
         known = self._primaries.get(primary)
-        finished = [] if known is None else known.finished[: limits.COMMIT_MARKS_MAX - 1]
+        finished = [] if known is None else known.finished[: limits.COMMIT_RECORDS_MAX - 1]
         if unsynced is not None and all(key in prepared for key in unsynced.keys):
             finished.append(unsynced.transaction)
         return finished
 
-    def on_committed(self, primary: KeyName, mark: CommitMark, removed: Sequence[int]) -> bool:
+    def on_committed(self, primary: KeyName, mark: CommitRecord, removed: Sequence[int]) -> bool:
         """True: apply the intents without a sync. False: call `on_finished` when they are synced."""
         known = self._entry(primary, renews=True, removed=removed)
         repeats = known.latest_keys == mark.keys and 0 < len(mark.keys) <= limits.FAN_OUT_REQUESTS_MAX
@@ -75,7 +75,7 @@ class OwnMarks:
 
     def on_finished(self, primary: KeyName, transaction: int) -> None:
         finished = self._entry(primary).finished
-        if len(finished) < limits.COMMIT_MARKS_MAX - 1:
+        if len(finished) < limits.COMMIT_RECORDS_MAX - 1:
             finished.append(transaction)
 
     def _entry(self, primary: KeyName, renews: bool = False, removed: Sequence[int] = ()) -> _Primary:

@@ -16,7 +16,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.requests import GetResult, PutReply, PutRequest, PutResult
-from quorate.dynamo.versions.record_types import CommitMark, Context, Intent, KeyName, Step
+from quorate.dynamo.versions.record_types import CommitRecord, Context, Intent, KeyName, Step
 from quorate.net.waits import pause, run
 from quorate.node.buckets.live_buckets import is_refusal
 from quorate.node.consensus.watches import Watches
@@ -66,7 +66,7 @@ class Committer:
         if sum([len(write.bucket) + len(write.key) for write in request.writes]) > limits.COMMIT_NAMES_BYTES_MAX:
             reply(Failure("caller", _TOO_MANY_NAMES))
             return
-        if self._coordinator.view.has_bucket_generations:
+        if self._coordinator.view.has_bucket_epochs:
             writes = [replace(write, bucket=self._live(_name(write))[0]) for write in request.writes]
             reads = {self._live(key): seen for key, seen in request.reads.items()}
             request = request._replace(writes=writes, reads=reads)
@@ -92,12 +92,12 @@ class Committer:
     def _live(self, key: KeyName) -> KeyName:
         """Intents and marks name stored buckets, so they stay valid when a bucket is deleted or replaced."""
         view = self._coordinator.view
-        return (view.bucket_generations.live(key[0]), key[1]) if view.has_bucket_generations else key
+        return (view.bucket_epochs.live(key[0]), key[1]) if view.has_bucket_epochs else key
 
     def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
         coordinator = self._coordinator
         born, version = coordinator.storage.epochs.born, coordinator.view.version
-        # All attempts go to one bucket generation. A repeat that has only the name would be refused.
+        # All attempts go to one bucket epoch. A repeat that has only the name would be refused.
         request = replace(request, bucket=self._live(_name(request))[0])
         request, close = coordinator.deliveries.open(request, _ignore, born, version)
         return request, lambda: close(None)
@@ -112,10 +112,10 @@ class Committer:
         return PutRequest(*_name(labelled), context=never, delete=True, condition=IF_UNCHANGED, delivery=delivery)
 
     def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
-        return self._coordinator.takers.attend(request, reply, has_left)
+        return self._coordinator.origin_nodes.attend(request, reply, has_left)
 
-    def bucket_generation(self, bucket: bytes) -> int:
-        return self._coordinator.view.bucket_generations.entry(bucket).live
+    def bucket_epoch(self, bucket: bytes) -> int:
+        return self._coordinator.view.bucket_epochs.entry(bucket).live
 
     def receipts_last_ms(self) -> int:
         return max(self._coordinator.ports.options.grace_ms, limits.COLLECT_QUIET_MS) // 2
@@ -138,7 +138,7 @@ class Committer:
             finished = marks.removable(intent.primary, unsynced, commit.prepared)
             result = await commit.decide(tuple(finished))
             if isinstance(result, CommitResult) and result.done:
-                mark = CommitMark(intent.transaction, commit.written)
+                mark = CommitRecord(intent.transaction, commit.written)
                 syncs_later = marks.on_committed(intent.primary, mark, finished)
         if isinstance(result, Failure) and result.kind == "unknown":
             reply(result)  # `recovery` finishes it.
@@ -226,7 +226,7 @@ class _Commit:
         """Write the primary. If that gets no answer, find out whether it was written."""
         if self._since_began() > limits.COMMIT_MS_MAX:
             return _AGAIN  # An abort may have left a tombstone, and that could be collected by now.
-        table = self._coordinator.view.bucket_generations
+        table = self._coordinator.view.bucket_epochs
         if table.changed and any(table.is_retired(bucket) for bucket, _ in self.prepared):
             return _AGAIN
         step = Step(COMMIT, self.intent.transaction, self._request.ticket, keys=self.written, finished=finished)

@@ -22,11 +22,11 @@ from quorate.base.errors import StorageError
 from quorate.base.keyspace import storage_key
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.transactions.emptied_note import NOT_KNOWN
 from quorate.node.transactions.partial_transactions import LostDisks, may_have_lost_writes
 from quorate.node.transactions.trace_survey import Replies, ask_for_traces
@@ -42,13 +42,13 @@ class EmptiedCheck:
     """Of one node."""
 
     def __init__(
-        self, ports: Ports, view: ClusterView, peers: Peers, rings: RingKeeper, storage: Storage, filling: Filling
+        self, ports: Ports, view: ClusterView, peers: Peers, rings: CurrentRing, storage: Storage, bootstrap: Bootstrap
     ) -> None:
         self._ports = ports
         self._view = view
         self._peers = peers
         self._rings = rings
-        self._filling = filling
+        self._bootstrap = bootstrap
         self._note = storage.emptied
         self._traced = storage.registers.traced
         self._answers: dict[int, Traces | None] = {}
@@ -116,7 +116,7 @@ class EmptiedCheck:
         self._ask(connected)
         if not self._judged and all(member in self._answers for member in connected):
             self._judge()
-        is_filled = not self._filling.partitions and not note.votes_forgotten()
+        is_filled = not self._bootstrap.partitions and not note.votes_forgotten()
         if self._judged and self._clear and is_filled:
             self._drop()
         elif self._judged:  # Members that have yet to connect are no news while this one is being filled.
@@ -186,7 +186,7 @@ class EmptiedCheck:
         """The members that vote on any register together with this one."""
         view, me = self._view, self._ports.number
         kinds = {one.scheme: one for one in [view.bucket(DEFAULTS), *view.named().values()] if one.serialised}
-        groups = {placement.homes for bucket in kinds.values() for placement in bucket.placements}
+        groups = {placement.write_replicas for bucket in kinds.values() for placement in bucket.placements}
         return {member for group in groups if me in group for member in group}
 
     def _keep_traces(self, notes: list[Traces]) -> None:

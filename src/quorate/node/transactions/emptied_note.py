@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.base.keyspace import bucket_generation_of, bucket_name, split_storage_key
+from quorate.base.keyspace import bucket_epoch_of, bucket_name, split_storage_key
 from quorate.base.ports import Engine, Space
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.ring.transition import Stage
@@ -30,7 +30,7 @@ class EmptiedNote:
         self._engine = engine
         self._view = view
         self.version = 0
-        """The disk was lost at this ring version or before; later bucket generations have lost nothing. 0: no note."""
+        """The disk was lost at this ring version or before; later bucket epochs have lost nothing. 0: no note."""
         self.buckets: frozenset[bytes] | None = None
         """The names of the buckets that the note covers; None: all."""
         self.notice = ""
@@ -52,7 +52,7 @@ class EmptiedNote:
     def covers(self, key: bytes) -> bool:
         """Must this node abstain on the register under this storage key?"""
         bucket = split_storage_key(key)[1]
-        if not self.version or bucket_generation_of(bucket) > self.version:
+        if not self.version or bucket_epoch_of(bucket) > self.version:
             return False
         return self.buckets is None or bucket_name(bucket) in self.buckets
 
@@ -62,7 +62,7 @@ class EmptiedNote:
         plan = view.ring.transition
         if not self.version or self.buckets == frozenset() or plan is None or plan.stage != Stage.READ_OLD:
             return False
-        before, table = metadata.former or metadata.buckets, metadata.bucket_generations
+        before, table = metadata.former or metadata.buckets, metadata.bucket_epochs
         return view.joint.moves or moves_any(before, metadata.buckets, table, self.buckets, self.version)
 
     def write(self, version: int) -> None:

@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.base.limits import COMMIT_MARKS_MAX, PAGE_FANOUT
+from quorate.base.limits import COMMIT_RECORDS_MAX, PAGE_FANOUT
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.actor import ACTOR_MAX, EPOCH_MASK
 from quorate.dynamo.versions.dotted_version_vectors import context_of
@@ -27,7 +27,7 @@ from quorate.dynamo.versions.record_types import (
     EMPTY_CONTEXT,
     NO_BALLOT,
     Actor,
-    CommitMark,
+    CommitRecord,
     Intent,
     KeyName,
     Pending,
@@ -107,7 +107,8 @@ def restored(
 def if_committed(
     key: bytes, record: Record, intent: Intent, pages: PageSet | None, names: set[bytes] | None = None
 ) -> Record:
-    """What `record` holds if the transaction of its intent commits. `names`: of the only cells that must be right."""
+    """What `record` holds if the transaction of its intent commits. `names`: of the only elements that must be
+    right."""
     if names is not None and intent.write and is_long((write := _decode(intent.write)).changes):
         changes = tuple([one for one in write.changes if one.name in names or one.action == CLEAR])
         intent = replace(intent, write=_encode(replace(write, changes=changes)) if changes else b"")
@@ -182,7 +183,7 @@ def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
     pending = value.pending or _NOTHING
     if pending.intent is not None:
         return REFUSED
-    if len(pending.marks) >= COMMIT_MARKS_MAX:
+    if len(pending.marks) >= COMMIT_RECORDS_MAX:
         return Failure("overloaded", "too many transactions on this key are unfinished", [], 100)
     result = value.apply(request)
     if not isinstance(result, PutResult):
@@ -191,7 +192,7 @@ def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
         return REFUSED
     if value.dot is None:
         value.advance()  # The proposer recognises its own proposal by the event.
-    _set(value, None, (*pending.marks, CommitMark(step.transaction, step.keys)))
+    _set(value, None, (*pending.marks, CommitRecord(step.transaction, step.keys)))
     return DONE
 
 
@@ -229,7 +230,7 @@ def _forget(value: RegisterValue, step: Step) -> None:
         _set(value, value.pending.intent, marks)
 
 
-def _set(value: RegisterValue, intent: Intent | None, marks: tuple[CommitMark, ...]) -> None:
+def _set(value: RegisterValue, intent: Intent | None, marks: tuple[CommitRecord, ...]) -> None:
     value.pending = Pending(intent, marks) if intent is not None or marks else None
 
 

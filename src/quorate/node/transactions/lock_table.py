@@ -48,7 +48,7 @@ class _Turn(NamedTuple):
     """Both pass on to each older ticket that takes the turn away."""
 
 
-class Gate:
+class LockTable:
     """One for each node."""
 
     def __init__(self, coordinator: Coordinator) -> None:

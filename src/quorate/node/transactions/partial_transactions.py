@@ -25,7 +25,7 @@ from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.ring.transition import side_of
-from quorate.node.buckets.bucket_epochs import BucketGenerations
+from quorate.node.buckets.bucket_epochs import BucketEpochs
 from quorate.node.membership.plans.losses import Extent, extents, listed
 from quorate.node.store import Remedy
 from quorate.node.transactions.traces import ACROSS_BUCKETS, ANY, UNKNOWN_TRACES, Traces
@@ -71,7 +71,7 @@ class LostDisks(NamedTuple):
     """Members whose traces are missing from `notes`."""
 
     def exposure(self, metadata: ClusterMetadata) -> Exposure:
-        """A member has lost nothing of a bucket generation that began later."""
+        """A member has lost nothing of a bucket epoch that began later."""
         metadata = replace(metadata, buckets=metadata.read_table())
         traces_by_name = _traces_by_name(metadata, [UNKNOWN_TRACES] if self.silent else self.notes)
         found: set[bytes] = set()
@@ -83,7 +83,7 @@ class LostDisks(NamedTuple):
                 # Keys remain only if a member was filled before the last loss. It has then noted their traces.
                 traces = _traces_by_name(metadata, [one for one in self.notes if one.all_before < COUNT_MAX])
             for name in _among(metadata, _lost_with(metadata, emptied), traces):
-                entry = metadata.bucket_generations.entry(name)
+                entry = metadata.bucket_epochs.entry(name)
                 if entry.live <= until:
                     found.add(name)
                 elif entry.previous is not None and entry.previous <= until:
@@ -124,7 +124,7 @@ def some_listed(names: Sequence[bytes]) -> str:
 
 
 def moves_any(
-    before: BucketTable, after: BucketTable, table: BucketGenerations, names: Collection[bytes] | None, version: int
+    before: BucketTable, after: BucketTable, table: BucketEpochs, names: Collection[bytes] | None, version: int
 ) -> bool:
     """Does a `conflicts=none` bucket among `names` (None: all), with keys from up to the ring `version`, get other
     replicas or another kind? Those would serve the keys that the emptied members withhold."""
@@ -155,7 +155,7 @@ def remedied(begun: ClusterMetadata, remedy: Remedy) -> ClusterMetadata:
     for name in names:
         if not begun.read_table().properties(name).serialised:
             raise CallerError(f"{listed([name])} has no transactions. Leave it out of --delete-bucket")
-    return replace(begun, used_bucket_generations=begun.bucket_generations.deleted(names, begun.ring.version))
+    return replace(begun, used_bucket_epochs=begun.bucket_epochs.deleted(names, begun.ring.version))
 
 
 def remedy_warnings(remedy: Remedy) -> list[str]:
@@ -216,7 +216,7 @@ def _rules_of(metadata: ClusterMetadata, name: bytes) -> bytes:
 
 
 def _traces_by_name(metadata: ClusterMetadata, notes: Sequence[Traces]) -> dict[bytes, int]:
-    generations = metadata.bucket_generations
+    generations = metadata.bucket_epochs
     found: dict[bytes, int] = {}
     for traces in notes:
         for stored, trace in traces.buckets.items():

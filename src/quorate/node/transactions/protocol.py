@@ -163,7 +163,7 @@ class Transactions(Protocol):
         """The arguments for a put that takes nothing once its client has left, if it is a pop or GETDEL."""
         ...
 
-    def bucket_generation(self, bucket: bytes) -> int:
+    def bucket_epoch(self, bucket: bytes) -> int:
         """It changes when the bucket is deleted or replaced."""
         ...
 

@@ -16,7 +16,7 @@ from quorate.base import limits
 from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.requests import PutRequest
-from quorate.dynamo.versions.record_types import CommitMark, Intent, KeyName, Pending, Step
+from quorate.dynamo.versions.record_types import CommitRecord, Intent, KeyName, Pending, Step
 from quorate.net.waits import Wait, pause, run, together
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.transactions.backup_pause import BackupPause
@@ -52,7 +52,7 @@ class Recovery:
         self._unblocking: set[bytes] = set()
         self._seen_ms: dict[tuple[bytes, int], float] = {}
         """(storage key, transaction) → when the background work first saw its intent or mark."""
-        coordinator.gate.on_blocked = self._on_blocked
+        coordinator.lock_table.on_blocked = self._on_blocked
 
     def start(self) -> None:
         self._ports.scheduler.call_later(LOOK_INTERVAL_MS, lambda: run(self._look(), lambda _: self.start()))
@@ -61,7 +61,7 @@ class Recovery:
         """Resolve the intent and remove the marks that a copy of `key` has. False: try again later."""
         return await self._backup_pause.outside(lambda: self._finish(key, pending))
 
-    async def resolve_marked(self, key: bytes, marks: Sequence[CommitMark]) -> bool:
+    async def resolve_marked(self, key: bytes, marks: Sequence[CommitRecord]) -> bool:
         """Resolve all intents of the transactions with these marks, also of those whose commit has lost. Afterwards no
         node needs the primary `key`. False: try again later."""
 
@@ -83,7 +83,7 @@ class Recovery:
             run(self._unblock(key), lambda _: self._unblocking.discard(key))
 
     async def _unblock(self, key: bytes) -> None:
-        blocked, delay_ms = self._coordinator.gate.blocked, _ASK_AFTER_MS
+        blocked, delay_ms = self._coordinator.lock_table.blocked, _ASK_AFTER_MS
         transaction, since_ms = -1, 0.0
         while waiting := [one for one in blocked.get(key, ()) if not one.answered]:
             intent: Intent = waiting[0].outcome.intent
@@ -115,7 +115,7 @@ class Recovery:
         wait_ms = min(intent.patience_ms, limits.INTENT_WAIT_MS_MAX)
         if is_rival:
             return wait_ms
-        return min(wait_ms, self._coordinator.gate.patient_until_ms(write, since_ms) - since_ms)
+        return min(wait_ms, self._coordinator.lock_table.patient_until_ms(write, since_ms) - since_ms)
 
     def _resolve_here(self, key: bytes, step: Step) -> Wait[Any]:
         """In this node's queue, where the requests wait, even if another replica is the key's proposer by now."""
@@ -172,7 +172,7 @@ class Recovery:
             done = done and await self._remove_mark(key, mark)
         return done
 
-    async def _remove_mark(self, key: bytes, mark: CommitMark) -> bool:
+    async def _remove_mark(self, key: bytes, mark: CommitRecord) -> bool:
         """The mark in this node's copy may be a proposal that has lost, so the primary is asked first."""
         verdict = await self._verdict(Intent(mark.transaction, self._ports.number, _name(key), NO_VERSION), CHECK)
         if verdict != COMMITTED:

@@ -129,11 +129,11 @@ class SnapshotPins:
     def _begin(self, number: int, stored: bytes) -> None:
         ports = self._ports
         share = self._shares[number] = _Share(number, stored, self._heard(), ports.clock.monotonic_ms())
-        share.had_room = not self._coordinator.fence.lacks_space
+        share.had_room = not self._coordinator.read_only_mode.lacks_space
 
         def look() -> None:
             self._resume(share)
-            is_full = self._coordinator.fence.lacks_space
+            is_full = self._coordinator.read_only_mode.lacks_space
             share.had_room |= not is_full
             is_used = share.pin is not None and ports.clock.monotonic_ms() - share.used_ms < SNAPSHOT_LEASE_MS
             if is_used and not (is_full and share.had_room):  # The pin's files may have filled the disk.
@@ -160,7 +160,7 @@ class SnapshotPins:
         coordinator = self._coordinator
         view, storage = coordinator.view, coordinator.storage
         storage.commits.flush()
-        if not view.serves or coordinator.fence.broken or storage.records.damage.lost_ranges:
+        if not view.serves or coordinator.read_only_mode.broken or storage.records.damage.lost_ranges:
             return SnapshotReply(message.id, Status.NOT_READY)
         try:
             share.pin = LoggedPin(self._ports.engine.pin(), storage.pages)
@@ -170,7 +170,7 @@ class SnapshotPins:
             return SnapshotReply(message.id, Status.FENCED)
         partitions = range(view.ring.partitions)
         abstains = [one for one in partitions if storage.registers.abstains(storage_key(one, message.bucket, b""))]
-        elsewhere = sorted({*abstains, *coordinator.filling.partitions})
+        elsewhere = sorted({*abstains, *coordinator.bootstrap.partitions})
         if storage.emptied.version or storage.withheld.given_up:
             elsewhere = list(partitions)
         return SnapshotReply(message.id, Status.OK, True, view.version, abstains, elsewhere)

@@ -65,7 +65,7 @@ class SnapshotReader:
         self._coordinator = coordinator
         self._pins = pins
         self._number = number
-        self._stored = view.bucket_generations.live(bucket)
+        self._stored = view.bucket_epochs.live(bucket)
         self._views = {**view.named(), DEFAULTS: view.bucket(DEFAULTS)}
         self._partitions = view.ring.partitions
         self._now_ms = now_ms
@@ -119,8 +119,10 @@ class SnapshotReader:
         pages = missing.pages
         partition, stored, _ = split_storage_key(pages.key)
         keys = {page_key(pages.key, page): page for page in sorted(missing.ids)[:SNAPSHOT_ROWS_MAX]}
-        homes = [one for one in self._view_of(stored).placements[partition].homes if one in self._abstains]
-        for member in sorted(homes, key=lambda one: one != self._coordinator.ports.number):
+        write_replicas = [
+            one for one in self._view_of(stored).placements[partition].write_replicas if one in self._abstains
+        ]
+        for member in sorted(write_replicas, key=lambda one: one != self._coordinator.ports.number):
             replies = await self._read({member: [(key, key + b"\0") for key in keys]})
             rows = [row for reply in replies.values() for row in reply.rows if id_of(row[1]) == keys.get(row[0])]
             pages.fetched.update({keys[key]: rows_in(encoded) for key, encoded in rows})
@@ -208,10 +210,12 @@ class SnapshotReader:
         """The replicas whose pins count. Raises `_Lost` if they are no majority."""
         placement, which = self._view_of(stored).placements[partition], int(stored != self._stored)
         found = [
-            one for one in placement.homes if one in self._abstains and partition not in self._abstains[one][which]
+            one
+            for one in placement.write_replicas
+            if one in self._abstains and partition not in self._abstains[one][which]
         ]
-        if not is_majority(placement.sides or (placement.homes,), found):
-            missing = [member for member in placement.homes if member not in found]
+        if not is_majority(placement.sides or (placement.write_replicas,), found):
+            missing = [member for member in placement.write_replicas if member not in found]
             text = f"too few replicas of partition {partition} answer"
             raise _Lost(self._coordinator.peers.failure("unavailable", text, missing))
         return found

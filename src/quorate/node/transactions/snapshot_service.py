@@ -14,7 +14,7 @@ from math import ceil
 from typing import Final
 
 from quorate.base.failure import Failure
-from quorate.base.keyspace import bucket_generation_of, storage_key
+from quorate.base.keyspace import bucket_epoch_of, storage_key
 from quorate.base.limits import BACKUP_DRAIN_MS_MAX
 from quorate.dynamo.gossip.gather import Answers
 from quorate.dynamo.quorum.coordinator import Coordinator
@@ -66,7 +66,7 @@ class SnapshotService:
         began_ms = clock.monotonic_ms()
         if began_ms < self._rests_until_ms or len(self._open) >= SNAPSHOTS_MAX:
             return Failure("overloaded", _BUSY, [], ceil(min(max(self._rests_until_ms - began_ms, 1), 100)))
-        if not self._pins.admits(view.bucket_generations.live(bucket)):
+        if not self._pins.admits(view.bucket_epochs.live(bucket)):
             return Failure("overloaded", _BUSY, [], 100)
         self._rests_until_ms = began_ms + 4 * _STEP_MS
         number = 1 + self._ports.rng.below((1 << 63) - 1)
@@ -99,18 +99,18 @@ class SnapshotService:
             return True
         others = list(filter(coordinator.peers.usable, view.other_numbers))
         replies = await Wait[Replies](partial(ask_for_traces, coordinator.peers, others))
-        stored, registers = view.bucket_generations.live(bucket), coordinator.storage.registers
+        stored, registers = view.bucket_epochs.live(bucket), coordinator.storage.registers
         notes = [registers.traced.traces(), *[reply.traces for reply in replies.values()]]
-        if any(stored in one.buckets or bucket_generation_of(stored) < one.all_before for one in notes):
+        if any(stored in one.buckets or bucket_epoch_of(stored) < one.all_before for one in notes):
             return True
         whole = [member for member, reply in replies.items() if not reply.unfilled]
-        if not (coordinator.filling.partitions or registers.abstains(storage_key(0, stored, b""))):
+        if not (coordinator.bootstrap.partitions or registers.abstains(storage_key(0, stored, b""))):
             whole.append(self._ports.number)
-        return not all(is_majority(one.sides or (one.homes,), whole) for one in view.bucket(bucket).placements)
+        return not all(is_majority(one.sides or (one.write_replicas,), whole) for one in view.bucket(bucket).placements)
 
     async def _take(self, number: int, bucket: bytes, members: list[int]) -> SnapshotReader | Failure:
         view, failure = self._view, self._coordinator.peers.failure
-        version, stored = view.version, view.bucket_generations.live(bucket)
+        version, stored = view.version, view.bucket_epochs.live(bucket)
         drained = await self._step(members, number, DRAIN, stored)
         if any(reply.status == Status.OVERLOADED for reply in drained.values()):
             return Failure("overloaded", _BUSY, [], 1_000)

@@ -21,7 +21,7 @@ def guess(coordinator: Coordinator, name: KeyName) -> GetResult | None:
     view, registers = coordinator.view, coordinator.storage.registers
     bucket = view.bucket(name[0])
     partition, placement = coordinator.place(bucket, *name)
-    if not (view.serves and bucket.serialised and placement.coordinates) or coordinator.fence.reason:
+    if not (view.serves and bucket.serialised and placement.coordinates) or coordinator.read_only_mode.reason:
         return None
     key = storage_key(partition, *name)
     if key in registers.syncing or registers.doubts(key):

@@ -12,7 +12,7 @@ from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.gather import ask
 from quorate.dynamo.gossip.gossip import MemberFacts
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
@@ -38,7 +38,7 @@ class TraceSurvey:
         view: ClusterView,
         peers: Peers,
         storage: Storage,
-        filling: Filling,
+        bootstrap: Bootstrap,
         facts_of: Callable[[int], MemberFacts | None],
     ) -> None:
         self._facts_of = facts_of
@@ -47,7 +47,7 @@ class TraceSurvey:
         self._peers = peers
         self._registers = storage.registers
         self._emptied = storage.emptied
-        self._filling = filling
+        self._bootstrap = bootstrap
 
     def take(self, lost: Collection[int], remedy: Remedy, done: Callable[[Survey], None]) -> None:
         """Ask all members but those `lost`, unless their answers cannot matter."""
@@ -94,6 +94,6 @@ class TraceSurvey:
 
     def _reply(self, id: int) -> TracesReply:
         # A first filling proves nothing: a node that has forgotten its votes is filled again before it votes.
-        unfilled = bool(self._filling.partitions) or self._registers.abstains(storage_key(0, DEFAULTS, b""))
+        unfilled = bool(self._bootstrap.partitions) or self._registers.abstains(storage_key(0, DEFAULTS, b""))
         traces = replace(self._registers.traced.traces(), emptied=self._emptied.version)
         return TracesReply(id, traces, unfilled or bool(self._emptied.notice))

@@ -1,6 +1,6 @@
 """This node's notes of the buckets in which it has stored a trace of a transaction (`node.transactions.traces`).
 
-A note is written in the same batch as its first record, and stays until its bucket generation is dropped. So it
+A note is written in the same batch as its first record, and stays until its bucket epoch is dropped. So it
 outlives tombstones, and `quorate force` needs no scan.
 """
 
@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.base.keyspace import bucket_generation_of
+from quorate.base.keyspace import bucket_epoch_of
 from quorate.base.ports import Engine, Space
 from quorate.dynamo.ring.view import ClusterView
 from quorate.node.transactions.traces import TRACED_BUCKETS_MAX, Traces
@@ -35,13 +35,13 @@ class TracedBuckets:
         self.on_ring()
 
     def traces(self) -> Traces:
-        is_dropped = self._view.bucket_generations.is_dropped
+        is_dropped = self._view.bucket_epochs.is_dropped
         return Traces({one: trace for one, trace in self._buckets.items() if not is_dropped(one)}, self._all_before)
 
     def may_have(self, bucket: bytes) -> bool:
         """May this stored bucket have had transactions, if it has `conflicts=none`?"""
-        noted = bucket in self._buckets or bucket_generation_of(bucket) < self._all_before
-        return noted and not self._view.bucket_generations.is_dropped(bucket)
+        noted = bucket in self._buckets or bucket_epoch_of(bucket) < self._all_before
+        return noted and not self._view.bucket_epochs.is_dropped(bucket)
 
     def may_have_any(self) -> bool:
         return bool(self.traces().buckets or self._all_before)
@@ -50,12 +50,12 @@ class TracedBuckets:
         """A record with this trace is stored under `key`."""
         bucket = key[3 : 3 + key[2]]
         known = self._buckets.get(bucket, 0)
-        if trace & ~known and bucket_generation_of(bucket) >= self._all_before:
+        if trace & ~known and bucket_epoch_of(bucket) >= self._all_before:
             self._buckets[bucket] = known | trace
             self._save()
 
     def note_all_before(self, id: int) -> None:
-        """Every bucket generation with a lower id may have any trace."""
+        """Every bucket epoch with a lower id may have any trace."""
         if id > self._all_before:
             self._all_before = id
             self._save()

@@ -36,7 +36,7 @@ class Traces(msgspec.Struct, frozen=True, array_like=True):
     buckets: Annotated[dict[Bucket, Trace], msgspec.Meta(max_length=TRACED_BUCKETS_MAX)] = {}
     """By stored bucket."""
     all_before: Count = 0
-    """Every bucket generation with a lower id may have any trace."""
+    """Every bucket epoch with a lower id may have any trace."""
     emptied: Count = 0
     """In a reply: the node had lost its disk by this ring version (`node.transactions.emptied_check`). 0: not
     emptied."""

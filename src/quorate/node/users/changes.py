@@ -18,7 +18,7 @@ from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import run
 from quorate.node.buckets.bucket_changes import known_everywhere
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority
 from quorate.node.store import Admin
@@ -31,7 +31,7 @@ class UserChanges:
     """The users of this cluster, changed from this node."""
 
     def __init__(
-        self, ports: Ports, view: ClusterView, peers: Peers, rings: RingKeeper, decisions: RingDecisions
+        self, ports: Ports, view: ClusterView, peers: Peers, rings: CurrentRing, decisions: RingDecisions
     ) -> None:
         self._ports = ports
         self._view = view

@@ -32,7 +32,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
 from quorate.dynamo.versions.dotted_version_vectors import context_of, resolve_last_write_wins
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.dynamo.versions.record_types import Ending, KeyName
+from quorate.dynamo.versions.record_types import DeduplicationEntry, KeyName
 from quorate.node.consensus.registers import joined, may_have_pending
 from quorate.node.pages.layout import may_be_paged, roots_in
 from quorate.node.pages.merge import synced
@@ -83,8 +83,8 @@ class BackupReader:
         self.damaged = 0
         """Records and blocks that could not be read."""
         self.gaps: dict[str, list[Gap]] = {node: [] for node in backup.readable}
-        self._bucket_generations = backup.newest.cluster().bucket_generations
-        self._bucket = self._bucket_generations.live(bucket) if bucket else b""
+        self._bucket_epochs = backup.newest.cluster().bucket_epochs
+        self._bucket = self._bucket_epochs.live(bucket) if bucket else b""
         self._newest = backup.newest.cluster().read_table()
         self._tables = [part.cluster().read_table() for part in backup.readable.values()]
         self._snapshots = {node: Snapshot(backup.store_of(node), damaged=True) for node in backup.readable}
@@ -94,7 +94,7 @@ class BackupReader:
         """Of the key that is being read. Merges and intents add to them."""
 
     def records(self) -> Iterator[StoredRecord]:
-        """(storage key, body) of each key in a live bucket generation, under the bucket's name."""
+        """(storage key, body) of each key in a live bucket epoch, under the bucket's name."""
         resolves = cache(self._resolves)
         body_of = lru_cache(_PRIMARIES_KEPT)(self._body_of)
         streams = [stream for node in self._snapshots for stream in self._streams(node)]
@@ -104,7 +104,7 @@ class BackupReader:
             if not (prefix and key.startswith(prefix)):
                 partition, stored, _ = split_storage_key(key)
                 prefix, named = storage_key(partition, stored, b""), storage_key(partition, bucket_name(stored), b"")
-                is_live, shows_one = self._bucket_generations.is_live(stored), resolves(bucket_name(stored))
+                is_live, shows_one = self._bucket_epochs.is_live(stored), resolves(bucket_name(stored))
             if not is_live:
                 continue
             if may_have_pending(body) or may_be_paged(body):
@@ -132,8 +132,8 @@ class BackupReader:
         shown = with_names_restored(record, partial(self._endings, key), shows_one)
         return body if shown is record else encode_record(shown)
 
-    def _endings(self, key: bytes, operation: int) -> list[Ending]:
-        found: list[Ending] = []
+    def _endings(self, key: bytes, operation: int) -> list[DeduplicationEntry]:
+        found: list[DeduplicationEntry] = []
         for snapshot in self._with_endings:
             with suppress(StorageError):  # Other parts have them too.
                 found += endings_in(partial(snapshot.get, Space.META), key, operation)

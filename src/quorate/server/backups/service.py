@@ -41,9 +41,9 @@ class _Written:
         self.metadata = msgspec.msgpack.encode(node.view.metadata.public()).hex()
         self.users = dict(node.view.metadata.users)
         lacks_transactions = node.storage.emptied.affects_live_keys
-        self.unfilled = sorted(range(node.view.ring.partitions) if lacks_transactions else node.filling.partitions)
+        self.unfilled = sorted(range(node.view.ring.partitions) if lacks_transactions else node.bootstrap.partitions)
         self.traces = node.storage.registers.traced.traces()
-        self.receives_hints = bool(node.filling.owing)
+        self.receives_hints = bool(node.bootstrap.owing)
         self.paused = node.backup_pause.holds_for_backup
         """Transactions were to pause until the store is copied."""
         self.pinned = False

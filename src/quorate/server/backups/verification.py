@@ -29,7 +29,7 @@ _KEYS_LISTED_MAX: Final = 20
 def _noted_trace(backup: Backup) -> Callable[[bytes], int]:
     """Bucket → `ANY` if its records may lack traces, else 0. A raise of the level notes such buckets with `ANY`."""
     notes = [part.noted_traces() for part in backup.readable.values()]
-    generations = backup.newest.cluster().bucket_generations
+    generations = backup.newest.cluster().bucket_epochs
     all_before = max(one.all_before for one in notes)
     noted = {bucket for one in notes for bucket, trace in one.buckets.items() if trace == ANY}
     return lambda name: ANY if generations.entry(name).live < all_before or generations.live(name) in noted else 0

@@ -104,7 +104,7 @@ class StoreHealing:
 
     async def watch(self, node: Node, engine: RocksDbEngine, stopping: asyncio.Event) -> None:
         """Report damage, and set `stopping` to have it healed. Run as a task once the node has started."""
-        damage, refilling = node.storage.records.damage, bool(node.filling.partitions)
+        damage, refilling = node.storage.records.damage, bool(node.bootstrap.partitions)
         before = ""
         while True:
             found = ""
@@ -146,9 +146,9 @@ class StoreHealing:
     async def _look_at_kept(self, node: Node, refilling: bool) -> str:
         """Remove the damaged files once they are not needed. Returns the notice."""
         if await asyncio.to_thread(self._kept.exists):
-            if node.filling.partitions or not node.serves:
+            if node.bootstrap.partitions or not node.serves:
                 return "the store was damaged and has been rebuilt. The node is being filled from the other replicas"
-            if not refilling or node.filling.without_source or not _all_are_replicated(node):
+            if not refilling or node.bootstrap.without_source or not _all_are_replicated(node):
                 return (
                     "the store was damaged and has been rebuilt, but keys without another intact replica may be lost. "
                     f"Restore them with `quorate restore --merge`, then delete {self._kept}"
@@ -176,4 +176,4 @@ def _all_are_replicated(node: Node) -> bool:
 
 
 def _is_replicated(node: Node, bucket: BucketView) -> bool:
-    return bool(node.view.other_numbers) and (bucket.n > 1 or len(bucket.placements[0].keepers) > 1)
+    return bool(node.view.other_numbers) and (bucket.n > 1 or len(bucket.placements[0].all_replicas) > 1)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from quorate.base.errors import StorageError
 from quorate.base.limits import MIB
-from quorate.base.read_only import Cause, Fence
+from quorate.base.read_only import Cause, ReadOnlyMode
 from quorate.node.membership.workers import split_worker_name
 from quorate.node.node import Node
 from quorate.node.reports.compaction import Room
@@ -30,7 +30,7 @@ DELETES_SHARE: Final = 0.01
 log = logging.getLogger("quorate.storage")
 
 
-def keep_reserve(fence: Fence, room: Room, free_fraction_min: float) -> None:
+def keep_reserve(read_only_mode: ReadOnlyMode, room: Room, free_fraction_min: float) -> None:
     slack_bytes = min(SLACK_BYTES, room.disk_bytes // 16)
     reserve_bytes = room.needed_bytes + slack_bytes
     wanted_bytes = max(reserve_bytes, free_fraction_min * room.disk_bytes) + 2 * slack_bytes
@@ -41,9 +41,13 @@ def keep_reserve(fence: Fence, room: Room, free_fraction_min: float) -> None:
                 f"the disk is full: {room.free_bytes // MIB:,} MiB are free, and writes need "
                 f"{int(least_bytes) // MIB:,} MiB. Free some space, or delete keys or buckets and run `quorate compact`"
             )
-            if fence.put_up(cause, reason):
+            if read_only_mode.enter(cause, reason):
                 log.error("accepting %s: %s", "only deletes" if cause is Cause.NEARLY_FULL else "no writes", reason)
-        elif room.free_bytes > least_bytes + slack_bytes // 2 and fence.lift(cause) and not fence.no_growth:
+        elif (
+            room.free_bytes > least_bytes + slack_bytes // 2
+            and read_only_mode.lift(cause)
+            and not read_only_mode.no_growth
+        ):
             log.info("the disk has enough free space again; accepting writes")
 
 
@@ -53,7 +57,7 @@ async def follow_room(node: Node, measure: Callable[[], Room]) -> None:
         with contextlib.suppress(StorageError):  # The node's own check of the disk reports it.
             room = measure()
             shared = replace(room, needed_bytes=room.needed_bytes * _workers_beside(node))
-            keep_reserve(node.fence, shared, node.ports.options.disk_free_fraction_min)
+            keep_reserve(node.read_only_mode, shared, node.ports.options.disk_free_fraction_min)
         await asyncio.sleep(CHECK_INTERVAL_S)
 
 

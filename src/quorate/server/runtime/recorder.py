@@ -97,7 +97,7 @@ class Recorder:
             quantile_ms(gets, 0.99),
             quantile_ms(puts, 0.5),
             quantile_ms(puts, 0.99),
-            sum([count.hints for count in self._node.storage.hints.by_home.values()]),
+            sum([count.hints for count in self._node.storage.hints.by_replica.values()]),
             data_bytes,
             resident_bytes(),
             round((now.processor_s - before.processor_s) / seconds, 3),

@@ -26,9 +26,9 @@ def limit_writes(node: Node, backlog: float) -> None:
     node.load.transfers.share.disk_is_behind = backlog >= SLOW_TRANSFERS_AT
     node.coordinator.write_holds.slow_down(backlog >= SLOW_DOWN_AT)
     if backlog >= FENCE_AT:
-        if node.fence.put_up(Cause.DISK_BEHIND, _REASON):
+        if node.read_only_mode.enter(Cause.DISK_BEHIND, _REASON):
             log.warning("not accepting writes for now: %s", _REASON)
-    elif backlog < SLOW_DOWN_AT and node.fence.lift(Cause.DISK_BEHIND):
+    elif backlog < SLOW_DOWN_AT and node.read_only_mode.lift(Cause.DISK_BEHIND):
         log.info("the disk has caught up; accepting writes")
 
 

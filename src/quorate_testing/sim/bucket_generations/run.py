@@ -14,14 +14,14 @@ from itertools import product
 from typing import Any, Final
 
 from quorate.base.failure import Failure
-from quorate.base.keyspace import bucket_generation_of, bucket_name, split_storage_key, stored_bucket
+from quorate.base.keyspace import bucket_epoch_of, bucket_name, split_storage_key, stored_bucket
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, Conflicts
 from quorate.node.buckets.bucket_epochs import Entry
 from quorate.node.node import Node
-from quorate.node.store import Admin, BucketGenerationStep
+from quorate.node.store import Admin, BucketEpochStep
 from quorate_testing.sim.bucket_generations.model import Model, Period, Read, Write
 from quorate_testing.sim.bucket_generations.single_keys import ANSWERED_WITHIN_MS, SingleKeys, put
 from quorate_testing.sim.cluster import Cluster
@@ -157,7 +157,7 @@ class BucketSimulation:
     def _check_single_keys(self) -> None:
         self._violations += [Violation("model", text) for text in self._single_keys.check(self._wait)]
 
-    def _order(self, step: BucketGenerationStep | None, staged: int) -> None:
+    def _order(self, step: BucketEpochStep | None, staged: int) -> None:
         """Have exactly one change decided. None: a delete."""
         before, self._returned_us = self._entry(), math.inf
 
@@ -175,16 +175,16 @@ class BucketSimulation:
             elif step is None:
                 node.delete_buckets([BUCKET], returned, self._entry().live)
             else:
-                node.change_bucket_generation(BUCKET, step, before.changed if step == "rollback" else staged, returned)
+                node.change_bucket_epoch(BUCKET, step, before.changed if step == "rollback" else staged, returned)
 
         self._operator.order(give)
         self._wait(lambda: not self._operator.pending and is_decided(), "an order is never done")
 
     def _entry(self) -> Entry:
-        return self.cluster.rings.newest.metadata.bucket_generations.entry(BUCKET)
+        return self.cluster.rings.newest.metadata.bucket_epochs.entry(BUCKET)
 
     def _load(self, edition: int) -> int:
-        """Stage a bucket generation, and write some of the keys to it."""
+        """Stage a bucket epoch, and write some of the keys to it."""
         self._order("stage", 0)
         self._heal()
         staged = self._entry().staged or 0
@@ -205,7 +205,7 @@ class BucketSimulation:
         entry = self._entry()
         keys = [key for machine in self.cluster.machines.values() for key in machine.disk.values[Space.DATA]]
         stored = [one for key in keys if bucket_name(one := split_storage_key(key)[1]) == BUCKET]
-        return any(bucket_generation_of(one) not in (entry.live, entry.previous) for one in stored)
+        return any(bucket_epoch_of(one) not in (entry.live, entry.previous) for one in stored)
 
     # Clients.
 

@@ -66,14 +66,14 @@ class SingleKeys:
         self._expected.update({(name, b"old"): [] for name in names})
 
     def _delete(self, names: list[bytes], node: Node, reply: Reply) -> None:
-        if names[0] in self._cluster.rings.newest.metadata.bucket_generations.buckets:
+        if names[0] in self._cluster.rings.newest.metadata.bucket_epochs.buckets:
             reply(Admin({}))
         else:
             node.delete_buckets(names, reply, 0)
 
     def _write_to_closed(self) -> None:
         cluster = self._cluster
-        for name in cluster.rings.newest.metadata.bucket_generations.closed or ():
+        for name in cluster.rings.newest.metadata.bucket_epochs.closed or ():
             if name in self._deleted:
                 self._deleted.remove(name)
                 number, request = self._rng.choice(sorted(cluster.machines)), PutRequest(name, b"new", b"v")
@@ -125,7 +125,7 @@ def _addition(bucket: bytes, round_: int, member: int, amount: int, w: int) -> P
 
 
 def _has_writes_to_send(node: Node) -> bool:
-    return bool(node.storage.hints.by_home or node.load.in_flight_bytes or node.storage.lone_spans.exist)
+    return bool(node.storage.hints.by_replica or node.load.in_flight_bytes or node.storage.lone_spans.exist)
 
 
 def put(request: PutRequest, node: Node, reply: Reply) -> None:

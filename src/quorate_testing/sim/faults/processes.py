@@ -30,7 +30,7 @@ class ProcessFaults:
             "crash loop": self._crash_loop,
             "restart": self._restart,
             "wipe": self._wipe,
-            "homes": self._homes,
+            "homes": self._write_replicas,
             "pause": self._pause,
             ONE_DOWN: self._one_down,
         }
@@ -151,14 +151,14 @@ class ProcessFaults:
         self._scene.cluster.wipe(victim)
         self._back(victim, rng)
 
-    def _homes(self, fault: Occurrence) -> str:
+    def _write_replicas(self, fault: Occurrence) -> str:
         """All replicas of one key are out of reach at once, or all but one: killed, or cut off from all others.
         A rack with a common switch, or a common fuse."""
         rng, scene = fault.rng, self._scene
         cluster = scene.cluster
         replicas = list(cluster.replicas(scene.any_key(rng)))  # Fewer than n while a cluster grows.
-        homes = rng.sample(replicas, len(replicas))
-        victims = [number for number in homes[rng.below(2) :] if cluster.machines[number].up]
+        write_replicas = rng.sample(replicas, len(replicas))
+        victims = [number for number in write_replicas[rng.below(2) :] if cluster.machines[number].up]
         if rng.chance(0.5):
             for victim in victims:
                 cluster.kill(victim)

@@ -582,7 +582,7 @@ class MixedSimulation:
 
     def _is_steady(self) -> bool:
         cluster = self.cluster
-        if cluster.ring.transition is not None or not cluster.whole() or cluster.filling():
+        if cluster.ring.transition is not None or not cluster.whole() or cluster.bootstrap():
             return False
         members = cluster.awaited()
         nodes = [cluster.machines[number].node for number in members]
@@ -590,21 +590,22 @@ class MixedSimulation:
         return all(
             node is not None
             and node.view.version == cluster.ring.version
-            and not node.filling.lacks_writes()
+            and not node.bootstrap.lacks_writes()
             and all(node.peers.usable(member) for member in members if member != node.peers.own_number)
             for node in nodes
         )
 
     def _replicas_agree(self, name: tuple[bytes, bytes]) -> bool:
         key = self.cluster.locate(*name)
-        stored = [self.cluster.stored(number, key) for number in self.cluster.rings.homes(key)]
+        stored = [self.cluster.stored(number, key) for number in self.cluster.rings.write_replicas(key)]
         return len({one and unpack(key, one)[2] for one in stored}) == 1
 
     def _is_only_on_replicas(self, subject: Subject) -> bool:
         cluster = self.cluster
         key = cluster.locate(subject.bucket.name.encode(), subject.tag.encode())
         return all(
-            number in cluster.rings.homes(key) or not cluster.stored(number, key) for number in cluster.present()
+            number in cluster.rings.write_replicas(key) or not cluster.stored(number, key)
+            for number in cluster.present()
         )
 
 

@@ -51,7 +51,7 @@ COMMANDED: Final = 2
 """By SET, or by a command such as EXPIRE or PERSIST."""
 
 
-class Lifetime(NamedTuple):
+class Expiry(NamedTuple):
     since: Moment
     """When the value that it applies to was created."""
     end: Moment
@@ -73,7 +73,7 @@ class Fact(NamedTuple):
     name: str
     """The field or member."""
     value: Any
-    """An `int` is an increment. Otherwise a text, the elements of a list, or a `Lifetime`."""
+    """An `int` is an increment. Otherwise a text, the elements of a list, or a `Expiry`."""
     content_type: str
     at: Moment
 
@@ -114,7 +114,7 @@ def without_expired_keys(facts: frozenset[Fact], now: Moment) -> frozenset[Fact]
     return frozenset(left)
 
 
-def _written_after(lifetime: Lifetime, facts: list[Fact], choose: Chooser) -> list[Fact]:
+def _written_after(lifetime: Expiry, facts: list[Fact], choose: Chooser) -> list[Fact]:
     # By write, not by time: the commands of one MULTI share their bounds, and the end can fall between them.
     times = {fact.write: fact.at for fact in facts}
     late = {write: lifetime.end.is_before(at, choose) for write, at in times.items()}
@@ -140,7 +140,7 @@ def _run_of(fact: Fact) -> tuple[str, str] | None:
     return (fact.type, fact.name) if isinstance(fact.value, int) else None
 
 
-def lifetime_of(facts: list[Fact], now: Moment, choose: Chooser) -> Lifetime | None:
+def lifetime_of(facts: list[Fact], now: Moment, choose: Chooser) -> Expiry | None:
     """The one lifetime of unexpired facts: of concurrent ones, the longest."""
     lifetimes = [one for one in lifetimes_in(facts) if not one.end.surely_before(now)]
     strings = any(is_text(fact) for fact in facts)
@@ -148,7 +148,7 @@ def lifetime_of(facts: list[Fact], now: Moment, choose: Chooser) -> Lifetime | N
     return choose.one_of(best or lifetimes) if lifetimes else None
 
 
-def _outlasts(one: Lifetime, other: Lifetime, strings: bool, choose: Chooser) -> bool:
+def _outlasts(one: Expiry, other: Expiry, strings: bool, choose: Chooser) -> bool:
     if _surely_beats(other, one, strings) or other.end.surely_before(one.since):
         return False
     if one.end.surely_before(other.end):
@@ -156,7 +156,7 @@ def _outlasts(one: Lifetime, other: Lifetime, strings: bool, choose: Chooser) ->
     return (_surely_beats(one, other, strings) and one.since.surely_before(other.end)) or choose.maybe()
 
 
-def _surely_beats(one: Lifetime, other: Lifetime, strings: bool) -> bool:
+def _surely_beats(one: Expiry, other: Expiry, strings: bool) -> bool:
     if strings and one.origin != other.origin:
         return False  # Siblings keep their own lifetimes.
     if one.rank == COMMANDED and (one.own or one.end == NEVER) and other.rank == KEPT:
@@ -165,7 +165,7 @@ def _surely_beats(one: Lifetime, other: Lifetime, strings: bool) -> bool:
     return comparable and other.end.surely_before(one.end)
 
 
-def lifetimes_in(facts: Iterable[Fact]) -> list[Lifetime]:
+def lifetimes_in(facts: Iterable[Fact]) -> list[Expiry]:
     return [fact.value for fact in facts if fact.type == LIFETIME]
 
 

@@ -15,8 +15,8 @@ from quorate_testing.sim.model.facts import (
     LONG_AGO,
     NEVER,
     STRING,
+    Expiry,
     Fact,
-    Lifetime,
     Moment,
     is_text,
     lifetime_of,
@@ -185,9 +185,9 @@ class Key:
         """Give a new value its lifetime: `own_end`, or else the bucket's."""
         since = LONG_AGO if self._step.alone else self._step.now
         end = own_end or self._bucket_end()
-        self.add(LIFETIME, "", Lifetime(since, end, self._is_own(own_end), rank, self._step.write))
+        self.add(LIFETIME, "", Expiry(since, end, self._is_own(own_end), rank, self._step.write))
 
-    def continue_generation(self, before: Lifetime) -> None:
+    def continue_generation(self, before: Expiry) -> None:
         """The new value's lifetime also applies to the writes that are concurrent with the replacement."""
         if not self._step.alone and not self.choose.maybe():
             [fact] = [fact for fact in self.live if fact.type == LIFETIME and fact.write == self._step.write]
@@ -198,7 +198,7 @@ class Key:
         """A removal in two steps is also a write to what was created between them."""
         step = self._step
         if step.ttls_ms[self.name] and not step.alone and step.conflicts != "none" and self.choose.maybe():
-            self.add(LIFETIME, "", Lifetime(step.now, self._bucket_end(), False, KEPT, step.write))
+            self.add(LIFETIME, "", Expiry(step.now, self._bucket_end(), False, KEPT, step.write))
 
     def _is_own(self, end: Moment | None) -> bool:
         """A bucket without a `ttl` need not remember that a key was told to stay for ever."""
@@ -233,7 +233,7 @@ class Key:
         origin = self.lifetime.origin if self.lifetime else self._step.write
         self._remove([fact for fact in self.live if fact.type == LIFETIME])
         saw = frozenset(fact.write for fact in self.live)
-        self.add(LIFETIME, "", Lifetime(since, end, own, rank, origin, saw, bound))
+        self.add(LIFETIME, "", Expiry(since, end, own, rank, origin, saw, bound))
 
     def _bucket_end(self) -> Moment:
         ttl_ms = self._step.ttls_ms[self.name]

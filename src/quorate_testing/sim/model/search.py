@@ -104,17 +104,17 @@ class Operation:
         return self.conflicts == ("none",)
 
     @property
-    def keeps_lifetime(self) -> bool:
+    def keeps_expiry(self) -> bool:
         return self.commands[0][0] == "APPEND" or "KEEPTTL" in self.commands[0]
 
     @property
     def writes_first(self) -> bool:
         """It replaces what its coordinator holds, and then what the replicas report."""
-        return self.commands[0][0] in _REPLACEMENTS and "CTX" not in self.commands[0] and not self.keeps_lifetime
+        return self.commands[0][0] in _REPLACEMENTS and "CTX" not in self.commands[0] and not self.keeps_expiry
 
     @property
     def takes_turns(self) -> bool:
-        is_edit = self.keeps_lifetime and self.known
+        is_edit = self.keeps_expiry and self.known
         needs_majority = self.one_region and self.conflicts == ("lww",) and self.commands[0][0] == "APPEND"
         return is_edit and (self.one_coordinator or needs_majority) and len(self.conflicts) == 1
 
@@ -246,7 +246,7 @@ def _may_return(put: Operation, history: Sequence[Operation]) -> bool:
     """Is it a put that may have a second round, during which another write may have read and replaced its value?"""
     words = put.commands[0]
     replaces_all = "CTX" not in words or "lww" in put.conflicts
-    if put.decided or words[0] not in _PUTS or not replaces_all or put.keeps_lifetime:
+    if put.decided or words[0] not in _PUTS or not replaces_all or put.keeps_expiry:
         return False
     if put.known and put.replies not in (["OK"], [1]):
         return False
@@ -285,11 +285,11 @@ def _inherits(operation: Operation, history: Sequence[Operation]) -> bool:
     Not if a concurrent write replaces the key, which may take such a change with it. And of two concurrent changes of a
     string's lifetime, either may win.
     """
-    if not operation.keeps_lifetime or "none" in operation.conflicts:
+    if not operation.keeps_expiry or "none" in operation.conflicts:
         return False
     writes = [one for one in history if one.round == operation.round and not one.reads_only]
     changes = [one for one in writes if one.commands[0][0] in _LIFETIME_COMMANDS]
-    others = [one for one in writes if one not in changes and not one.keeps_lifetime and one.commands[0][0] != "INCRBY"]
+    others = [one for one in writes if one not in changes and not one.keeps_expiry and one.commands[0][0] != "INCRBY"]
     pairs = [*combinations(changes, 2), *[(one, operation) for one in others]]
     return all(one.overlaps and (must_see(one, other) or must_see(other, one)) for one, other in pairs)
 
@@ -558,7 +558,7 @@ class _Search:
             is_transaction=operation.decided,
             inherits=bool(self._inherit >> number & 1),
             binds_lifetime="none" not in operation.conflicts,
-            is_edit=lambda write: self._history[write // COMMANDS_MAX].keeps_lifetime,
+            is_edit=lambda write: self._history[write // COMMANDS_MAX].keeps_expiry,
             first_of_round=self._first_of_round[operation.round] * COMMANDS_MAX,
             facts=set(view.facts),
             unseen=unseen,

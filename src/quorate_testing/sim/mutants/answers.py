@@ -11,7 +11,7 @@ from quorate.dynamo.quorum import get_operation, replica
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.get_tally import GetTally
 from quorate.dynamo.repair import bootstrap
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.versions import records
 from quorate.dynamo.versions.records import RecordStore
 from quorate.node.batches.batch_replica import BatchReplica
@@ -141,7 +141,7 @@ def fallbacks_say_not_found(patches: Patches) -> None:
     "the node also refuses while others keep hints for it, which covers nearly every seed; a scenario covers it",
 )
 def an_empty_store_answers_as_if_it_were_filled(patches: Patches) -> None:
-    patches.replace(Filling, "holds_back", lambda self, partition, n: False)
+    patches.replace(Bootstrap, "holds_back", lambda self, partition, n: False)
 
 
 @mutant(

@@ -11,7 +11,7 @@ from quorate.dynamo.quorum.requests import GetRequest
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import make_actor, member_of
 from quorate.node.buckets import epoch_changes, late_writes
-from quorate.node.buckets.bucket_epochs import BucketGenerations
+from quorate.node.buckets.bucket_epochs import BucketEpochs
 from quorate.node.buckets.dropped_buckets import DroppedBuckets
 from quorate.node.buckets.late_write_rules import Span
 from quorate.node.buckets.live_buckets import LiveBuckets
@@ -29,7 +29,7 @@ WHY: Final = "only this workload replaces buckets"
 
 
 @mutant("A read that learns of a newer ring stays in its retired bucket generation.", ("model",), PAUSED, WHY)
-def reads_stay_in_a_retired_bucket_generation(patches: Patches) -> None:
+def reads_stay_in_a_retired_bucket_epoch(patches: Patches) -> None:
     def of_get(self: Any, request: GetRequest) -> Any:
         return genuine(self, request) if request.bucket == bucket_name(request.bucket) else request
 
@@ -39,14 +39,14 @@ def reads_stay_in_a_retired_bucket_generation(patches: Patches) -> None:
 @mutant(
     "A write that learns of a newer ring is acknowledged in its retired bucket generation.", ("model",), PAUSED, WHY
 )
-def writes_end_in_a_retired_bucket_generation(patches: Patches) -> None:
+def writes_end_in_a_retired_bucket_epoch(patches: Patches) -> None:
     patches.replace(ClusterView, "is_retired", lambda self, key: False)
     patches.replace(LiveBuckets, "ends", lambda self, key, waiting: False)
 
 
 @mutant("The previous bucket generation is removed, so a rollback finds nothing.", ("model",), CALM, WHY)
-def the_previous_bucket_generation_is_removed(patches: Patches) -> None:
-    patches.replace(BucketGenerations, "is_dropped", BucketGenerations.is_retired)
+def the_previous_bucket_epoch_is_removed(patches: Patches) -> None:
+    patches.replace(BucketEpochs, "is_dropped", BucketEpochs.is_retired)
 
 
 @mutant("The records of dropped bucket generations stay on the disks.", ("heal",), CALM, WHY)
@@ -94,4 +94,4 @@ def a_bucket_in_use_is_freed(patches: Patches) -> None:
 
 @mutant("A bucket takes writes while its entry is being freed.", ("model",), CALM, WHY)
 def a_closed_bucket_takes_writes(patches: Patches) -> None:
-    patches.replace(BucketGenerations, "is_closed", lambda self, stored: False)
+    patches.replace(BucketEpochs, "is_closed", lambda self, stored: False)

@@ -21,7 +21,7 @@ from quorate.dynamo.versions.version_vectors import join
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt import events
 from quorate.node.retries import deduplication_store, operations
-from quorate.node.store import LifetimeRequest, LifetimeResult
+from quorate.node.store import ExpiryRequest, ExpiryResult
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
@@ -129,19 +129,19 @@ def nodes_store_no_endings(patches: Patches) -> None:
 
 @mutant("Changing a lifetime writes the value again.", ("Z",))
 def a_lifetime_is_changed_by_a_put(patches: Patches) -> None:
-    def change_lifetime(self: Any, request: LifetimeRequest, reply: Any) -> None:
+    def change_expiry(self: Any, request: ExpiryRequest, reply: Any) -> None:
         def on_read(result: Any) -> None:
             if not isinstance(result, GetResult) or not result.siblings:
-                reply(result if isinstance(result, Failure) else LifetimeResult([]))
+                reply(result if isinstance(result, Failure) else ExpiryResult([]))
                 return
             ttl_ms = max(0, request.expiry_ms - self.ports.clock.wall_ms()) if request.expiry_ms else 0
             value = winner(result.siblings).value
             put = PutRequest(request.bucket, request.key, value, "", result.context, ttl_ms=ttl_ms)
-            self.put(put, lambda done: reply(done if isinstance(done, Failure) else LifetimeResult([])))
+            self.put(put, lambda done: reply(done if isinstance(done, Failure) else ExpiryResult([])))
 
         self.get(GetRequest(request.bucket, request.key), on_read)
 
-    patches.replace(Coordinator, "change_lifetime", change_lifetime)
+    patches.replace(Coordinator, "change_expiry", change_expiry)
 
 
 @mutant("Of two lifetimes of a value, the shorter one wins.", ("life",))
@@ -178,7 +178,7 @@ def the_wall_clock_overrules_causality(patches: Patches) -> None:
 
 @mutant("Replicas do not report values that a put should have replaced.", ("O",))
 def what_a_put_has_not_replaced_is_not_reported(patches: Patches) -> None:
-    patches.replace(second_round, "beside", lambda own, record, last_write_wins, cells_follow: None)
+    patches.replace(second_round, "beside", lambda own, record, last_write_wins, elements_follow: None)
 
 
 @mutant(

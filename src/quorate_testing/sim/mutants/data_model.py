@@ -13,14 +13,14 @@ from quorate.data.session import Session
 from quorate.dynamo.quorum import coordinator, second_round
 from quorate.dynamo.ring import metadata, regions
 from quorate.dynamo.versions import dotted_version_vectors, new_versions
-from quorate.dynamo.versions.record_types import Cell
+from quorate.dynamo.versions.record_types import Element
 from quorate.node import store
 from quorate.node.buckets import bucket_changes, conversion
 from quorate.node.consensus import register_values
 from quorate.node.crdt import events, sketches
-from quorate.node.crdt import operation as cell_operation
+from quorate.node.crdt import operation as element_operation
 from quorate.node.crdt.arrivals import Arrivals
-from quorate.node.crdt.operation import CellOperation
+from quorate.node.crdt.operation import ElementOperation
 from quorate.node.expiry import kept_expiry, origins
 from quorate.node.expiry import operation as lifetime_operation
 from quorate.node.leases import in_doubt
@@ -45,12 +45,12 @@ def _of_model(bug: str, *features: str, nodes: int = 0, faults: tuple[str, ...] 
 
 @_of_model("A reset of a counter does not record the increments that it saw.", "counter", "reset", "race", "regions")
 def a_reset_counts_increments_again(patches: Patches) -> None:
-    patches.replace(events, "marks_for", lambda *cells, **options: [])
+    patches.replace(events, "marks_for", lambda *elements, **options: [])
 
 
 @_of_model("A sketch that grows keeps the elements that a delete has seen.", "hyperloglog", "reset", "race", "regions")
 def deleted_elements_return_with_a_sketch(patches: Patches) -> None:
-    def add_without_log(self: sketches.Writer, own: list[Cell], raises: bool) -> list[Cell] | None:
+    def add_without_log(self: sketches.Writer, own: list[Element], raises: bool) -> list[Element] | None:
         added = self._added
         assert isinstance(added.value, bytes)
         return [replace(added, value=sketches.union(own, added.value))] if raises else None
@@ -83,7 +83,7 @@ def logged_pages_are_not_stored(patches: Patches) -> None:
     *("set", "siblings", "expire", "race", "regions", "fault"),
 )
 def a_write_after_the_expiry_deletes_the_old_value(patches: Patches) -> None:
-    patches.replace(events.CellEvent, "_keeps_from", lambda self: self.time)
+    patches.replace(events.ElementEvent, "_keeps_from", lambda self: self.time)
 
 
 @mutant(
@@ -147,7 +147,7 @@ def appends_do_not_take_turns(patches: Patches) -> None:
     faults=("bridge", "reset", "restart", "partition"),
 )
 def two_coordinators_append_at_once(patches: Patches) -> None:
-    patches.replace(cell_operation, "takes_turn", lambda changes: False)
+    patches.replace(element_operation, "takes_turn", lambda changes: False)
 
 
 @mutant(
@@ -159,7 +159,7 @@ def two_coordinators_append_at_once(patches: Patches) -> None:
     "tests/unit/node/leases/test_in_doubt.py aims its faults at takes, and finds it",
 )
 def a_take_in_doubt_ignores_receipts(patches: Patches) -> None:
-    patches.replace(in_doubt, "rivals_of", lambda taker, receipts: [])
+    patches.replace(in_doubt, "rivals_of", lambda origin_node, receipts: [])
 
 
 @_of_model("A coordinator that has missed writes replies without reading first.", "counter", "lww", "reset", "fault")
@@ -168,7 +168,7 @@ def a_stale_coordinator_does_not_read_first(patches: Patches) -> None:
         self._settled = True
         self.start()
 
-    patches.replace(CellOperation, "_read", read)
+    patches.replace(ElementOperation, "_read", read)
 
 
 @_of_model("A change of conflicts drops a value that is beside a later tombstone.", "siblings", "context", "conversion")
@@ -202,7 +202,7 @@ def a_context_outlives_its_register(patches: Patches) -> None:
     "only this workload checks puts over cells against a model",
     unseen_because="repair must overtake a put whose coordinator has missed a write; a scenario covers it",
 )
-def an_overtaken_put_leaves_older_cells(patches: Patches) -> None:
+def an_overtaken_put_leaves_older_elements(patches: Patches) -> None:
     patches.replace(Arrivals, "known_before", lambda self, key, put: {})
 
 
@@ -222,7 +222,11 @@ def registers_have_no_copies(patches: Patches) -> None:
 )
 def a_move_waits_only_for_the_first_region(patches: Patches) -> None:
     def awaited(self: Any) -> Any:
-        return {region: homes for region, homes in genuine(self).items() if region == self._coordinator.view.regions[0]}
+        return {
+            region: write_replicas
+            for region, write_replicas in genuine(self).items()
+            if region == self._coordinator.view.regions[0]
+        }
 
     genuine = patches.replace(MovedCopy, "awaited", awaited)
 
@@ -263,7 +267,7 @@ def an_old_repeat_is_applied_again(patches: Patches) -> None:
 
 @_of_model("A repeated put resets the increments that followed its first attempt.", "counter", "siblings", "repeat")
 def a_repeat_resets_later_increments(patches: Patches) -> None:
-    patches.replace(repeats, "_stands_beside_cells", lambda *arguments: False)
+    patches.replace(repeats, "_stands_beside_elements", lambda *arguments: False)
     patches.replace(second_round, "has_operation", lambda *arguments: None)
 
 

@@ -10,9 +10,9 @@ from quorate.base.ports import Space
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.repair.exchange_responder import ExchangeResponder
 from quorate.dynamo.ring.transition import Stage
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.plans import advance, driver
-from quorate.node.membership.plans.bootstrap import PlanFilling
+from quorate.node.membership.plans.bootstrap import PlanBootstrap
 from quorate.node.node import Node
 from quorate.node.tombstones.collector import TombstoneCollector
 from quorate.node.tombstones.sweep import Sweep
@@ -59,7 +59,7 @@ def newcomers_serve_before_they_are_filled(patches: Patches) -> None:
         genuine(self)
         self.waiting = {}
 
-    genuine = patches.replace(PlanFilling, "on_ring", on_ring)
+    genuine = patches.replace(PlanBootstrap, "on_ring", on_ring)
 
 
 @mutant(
@@ -121,7 +121,7 @@ def a_ring_is_gone_by_before_it_is_durable(patches: Patches) -> None:
         self._go_by_newest()
         then(reply)
 
-    patches.replace(RingKeeper, "make_durable", make_durable)
+    patches.replace(CurrentRing, "make_durable", make_durable)
 
 
 @mutant(
@@ -152,7 +152,7 @@ def what_goes_is_dropped_as_soon_as_it_is_not_read(patches: Patches) -> None:
     _WHY,
 )
 def the_source_deletes_without_handing_over(patches: Patches) -> None:
-    async def ask_holders(self: Any, homes: Any, batch: Any, version: int) -> None:
+    async def ask_holders(self: Any, write_replicas: Any, batch: Any, version: int) -> None:
         for key, digest in batch:
             self._storage.records.remove(key, digest, _nobody, None)
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 from quorate.dynamo.hints.handoff import Handoff
 from quorate.dynamo.ring.view import Placement
 from quorate.node.regions import replication
-from quorate.node.regions.replication import FarCopies
+from quorate.node.regions.replication import CrossRegionReplication
 from quorate.node.tombstones.collector import TombstoneCollector
 from quorate_testing.sim.faults import DAYS, REGION_CUT, REGION_DOWN
 from quorate_testing.sim.mutants.patches import Patches
@@ -30,7 +30,7 @@ def other_regions_are_not_awaited(patches: Patches) -> None:
         for _ in placement.far if done is not None else ():
             done(True)
 
-    genuine = patches.replace(FarCopies, "send", send)
+    genuine = patches.replace(CrossRegionReplication, "send", send)
 
 
 @mutant("The replica that gets a write of another region does not pass it on.", ("W",), _CUT, _WHY)
@@ -81,5 +81,5 @@ def writes_to_other_regions_are_sent_once(patches: Patches) -> None:
     def keep(self: Any, home: int, key: bytes, body: bytes, flags: int) -> None:
         self.ports.count("hints_lost")
 
-    patches.replace(FarCopies, "_keep", keep)
+    patches.replace(CrossRegionReplication, "_keep", keep)
     stop_comparing(patches)

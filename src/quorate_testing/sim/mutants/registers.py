@@ -72,7 +72,7 @@ def a_minority_decides(patches: Patches) -> None:
 @mutant("Of two copies of a register, the later one counts, and not the one with the greater ballot.", CHECKS, CUT, WHY)
 def registers_are_merged_by_time(patches: Patches) -> None:
     def latest(found: Sequence[Any], merge: Any = None) -> Any:
-        return min(found, key=lambda one: max(version.time for version in (*one.siblings, *one.cells)))
+        return min(found, key=lambda one: max(version.time for version in (*one.siblings, *one.elements)))
 
     patches.replace(proposer, "latest", latest)
 

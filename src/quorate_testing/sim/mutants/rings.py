@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.paxos import proposer
 from quorate.node.membership.paxos.acceptor import Acceptor
 from quorate.node.membership.paxos.protocol import NO_BALLOT, majority
@@ -43,7 +43,7 @@ def a_voter_forgets_at_a_restart(patches: Patches) -> None:
         state = genuine(self)
         return None if state is None else replace(state, promised=NO_BALLOT, accepted=None)
 
-    genuine = patches.replace(RingKeeper, "_load", load)
+    genuine = patches.replace(CurrentRing, "_load", load)
 
 
 @mutant(
@@ -99,4 +99,4 @@ def a_voter_without_memory_votes(patches: Patches) -> None:
     def init(self: Any, ports: Any, founding: Any, newborn: bool, *rest: Any) -> None:
         genuine(self, ports, founding, True, *rest)
 
-    genuine = patches.replace(RingKeeper, "__init__", init)
+    genuine = patches.replace(CurrentRing, "__init__", init)

@@ -1,4 +1,4 @@
-"""Planted bugs in hashes, sets and counters: merging their cells, replacing partial sums, and second rounds."""
+"""Planted bugs in hashes, sets and counters: merging their elements, replacing partial sums, and second rounds."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from typing import Any
 
 from quorate.dynamo.quorum import replica
 from quorate.dynamo.quorum.forward import ForwardOperation
-from quorate.dynamo.quorum.messages import FLAG_CHANGES_CELLS
+from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS
 from quorate.dynamo.versions import dotted_version_vectors, records
-from quorate.dynamo.versions.record import Cell, Cells, Record
+from quorate.dynamo.versions.record import Element, Elements, Record
 from quorate.node.crdt import missed_writes, writes
 from quorate.node.crdt.elements import amount_in
 from quorate.node.crdt.merge import place_of
@@ -25,27 +25,29 @@ READS_FIRST = "after nearly every fault the coordinator reads first, and so need
     "A merge keeps the members that one replica has, and drops those that only the other has.", ("cells",), TYPED, FEW
 )
 def a_merge_drops_what_others_have_added(patches: Patches) -> None:
-    def sync_cells(left: Record, right: Record) -> Cells:
-        merged: Cells = genuine(left, right)
-        return merged if merged == right.cells else left.cells
+    def sync_elements(left: Record, right: Record) -> Elements:
+        merged: Elements = genuine(left, right)
+        return merged if merged == right.elements else left.elements
 
-    genuine = patches.replace(dotted_version_vectors, "sync_cells", sync_cells)
+    genuine = patches.replace(dotted_version_vectors, "sync_elements", sync_elements)
 
 
 @mutant("A merge brings removed members back.", ("cells",), TYPED, FEW)
 def a_merge_brings_removed_members_back(patches: Patches) -> None:
-    def sync_cells(left: Record, right: Record) -> Cells:
-        return tuple(sorted({place_of(cell): cell for cell in left.cells + right.cells}.values(), key=place_of))
+    def sync_elements(left: Record, right: Record) -> Elements:
+        return tuple(
+            sorted({place_of(element): element for element in left.elements + right.elements}.values(), key=place_of)
+        )
 
-    patches.replace(dotted_version_vectors, "sync_cells", sync_cells)
+    patches.replace(dotted_version_vectors, "sync_elements", sync_elements)
 
 
 @mutant("An increment replaces the partial sum of another node.", ("cells",), TYPED, FEW)
 def an_increment_replaces_the_sum_of_another_node(patches: Patches) -> None:
-    def own_sum(self: Any, cells: list[Cell]) -> Cell | None:
-        return next((cell for cell in cells if amount_in(cell.value) is not None), None)
+    def own_sum(self: Any, elements: list[Element]) -> Element | None:
+        return next((element for element in elements if amount_in(element.value) is not None), None)
 
-    patches.replace(writes.CellWrite, "_own_sum", own_sum)
+    patches.replace(writes.ElementWrite, "_own_sum", own_sum)
 
 
 @mutant("The second round of an increment keeps the reply of the first.", ("cells",), TYPED, FEW, READS_FIRST)
@@ -66,7 +68,7 @@ def a_second_round_keeps_the_first_reply(patches: Patches) -> None:
 )
 def what_a_coordinator_has_missed_is_not_reported(patches: Patches) -> None:
     def told(flags: int, *rest: Any) -> Any:
-        return None if flags & FLAG_CHANGES_CELLS else genuine(flags, *rest)
+        return None if flags & FLAG_CHANGES_ELEMENTS else genuine(flags, *rest)
 
     genuine = patches.replace(records, "told", told)
     patches.replace(replica, "told", told)

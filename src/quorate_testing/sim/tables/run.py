@@ -132,7 +132,7 @@ class TableSimulation(Phases[TableLoad]):
         cluster = self.cluster
         self.wait(lambda: not self.load.under_way, "a request is never answered")
         self.wait(lambda: self._changes.settled() and self._is_steady(), "the cluster does not come to rest")
-        self.wait(lambda: not cluster.copies.hints_left() and not cluster.filling(), "hints or empty stores stay")
+        self.wait(lambda: not cluster.copies.hints_left() and not cluster.bootstrap(), "hints or empty stores stay")
 
     def _judge(self) -> None:
         self._insist(self.load.ledger.audit, "the table cannot be read")

@@ -97,7 +97,7 @@ class BackupRun:
 
     def _finish(self) -> None:
         nodes = self._nodes
-        unfilled = {number: node.filling.partitions for number, node in nodes.items()}
+        unfilled = {number: node.bootstrap.partitions for number, node in nodes.items()}
         if (
             self._cluster.ring.version != self._ring.ring.version
             or any(node.backup_pause.lapsed for node in nodes.values())

@@ -67,7 +67,7 @@ class Blackouts:
 
     def _can_strike(self) -> bool:
         """Not while a store is being filled: together with a lost disk, a blackout needs an operator."""
-        if not self._scene.running or self._faults.skipping or self._cluster.filling():
+        if not self._scene.running or self._faults.skipping or self._cluster.bootstrap():
             return False
         return all(self._cluster.remembers(number) for number in self._cluster.present())
 

@@ -132,12 +132,12 @@ def test_changes_that_cannot_check_a_condition_refuse_it() -> None:
     run(story)
 
 
-def test_a_read_of_a_cell_does_not_ignore_conditions() -> None:
+def test_a_read_of_an_element_does_not_ignore_conditions() -> None:
     async def story(http: Session) -> None:
-        cell = f"{KEY}/cells/milk"
-        assert (await http.get(cell, If_Match='"a"')).status == 404
-        await http.put(cell)
+        element = f"{KEY}/cells/milk"
+        assert (await http.get(element, If_Match='"a"')).status == 404
+        await http.put(element)
         for name, statuses in (("If_Match", [412, 200]), ("If_None_Match", [200, 304])):
-            assert [(await http.get(cell, **{name: tag})).status for tag in ('"a"', "*")] == statuses
+            assert [(await http.get(element, **{name: tag})).status for tag in ('"a"', "*")] == statuses
 
     run(story)

@@ -53,7 +53,7 @@ def test_a_flush_drops_only_large_buckets_of_its_user_and_database() -> None:
     assert ask(admin, "DBSIZE") == 2 * LARGE + 1
     assert ask(shop, "FLUSHDB") == b"OK"
     assert ask(admin, "DBSIZE") == ask(shop, "DBSIZE") == LARGE
-    assert [store.bucket_generation(name) > 0 for name in (b"carts", b"small", b"stock")] == [True, False, False]
+    assert [store.bucket_epoch(name) > 0 for name in (b"carts", b"small", b"stock")] == [True, False, False]
     assert ask(admin, "FLUSHDB") == b"OK" and ask(admin, "DBSIZE") == 0
     assert admin.together(("SET", "carts:1", 2, "NX"), ("SELECT", 1)) == [b"OK", b"OK"]
     assert ask(admin, "DBSIZE") == LARGE
@@ -83,7 +83,7 @@ def test_replicas_count_each_live_key_once_and_leave_it_to_a_listing_while_they_
     cluster.kill(4)
     cluster.world.run(3_000)
     assert counted(clients) == 2 * LARGE + 1
-    cluster.nodes[3].filling.begin()
+    cluster.nodes[3].bootstrap.begin()
     assert counted(clients) is None
 
 
@@ -116,7 +116,7 @@ def test_a_flush_spares_read_only_buckets_a_running_load_and_the_keys_for_a_roll
     client, node = filled(clients), clients.cluster.nodes[1]
 
     def step(name: Any, staged: int = 0) -> Any:
-        return clients.cluster.call(partial(node.change_bucket_generation, b"carts", name, staged)).document
+        return clients.cluster.call(partial(node.change_bucket_epoch, b"carts", name, staged)).document
 
     step("swap", step("stage")["staged"])
     client.together(*[("SET", f"carts:{number}", 2) for number in range(LARGE)])

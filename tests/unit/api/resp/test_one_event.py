@@ -6,8 +6,8 @@ import pytest
 
 from quorate.api.resp.server import RespServer
 from quorate.node.crdt.elements import LATEST, SET
-from tests.unit.cell_changes import add, assert_equal_copies, behind, increment, stored
 from tests.unit.cluster_client import ClusterClient, server_of
+from tests.unit.element_changes import add, assert_equal_copies, behind, increment, stored
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -72,8 +72,8 @@ def test_a_node_that_has_missed_increments_collects_them_as_well() -> None:
 
 def test_a_node_that_reaches_no_replica_adds_but_does_not_remove() -> None:
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(b"k")
-    for home in homes:
+    write_replicas, fallbacks = cluster.preference_list(b"k")
+    for home in write_replicas:
         for fallback in fallbacks:
             cluster.cut(fallback, home)
     client = ClusterClient(cluster, server_of(cluster, fallbacks[0]))
@@ -146,7 +146,7 @@ def test_of_clients_of_different_nodes_one_is_told_that_it_has_deleted_a_key(val
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("node", [1, 2, 3])
-def test_a_context_protects_the_cells_that_it_has_not_seen(conflicts: str, node: int) -> None:
+def test_a_context_protects_the_elements_that_it_has_not_seen(conflicts: str, node: int) -> None:
     cluster, [client] = clients_of_one_node(1)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, reply))
     other = ClusterClient(cluster, server_of(cluster, node))
@@ -177,7 +177,7 @@ def test_a_later_value_elsewhere_does_not_cost_them_either(ahead: int) -> None:
     client.call("KV.PUT", "b:k", "last", "CTX", context)
     assert cluster.counter("puts_in_two_rounds") == (ahead != 1)
     assert client.call("GET", "b:k") == b"last"
-    assert [cell.name for cell in stored(cluster).cells] == [LATEST, SET + b"new"]
+    assert [element.name for element in stored(cluster).elements] == [LATEST, SET + b"new"]
     assert_equal_copies(cluster)
 
 

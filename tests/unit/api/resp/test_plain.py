@@ -11,7 +11,7 @@ from quorate.api.resp.call import handler_of
 from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.node.pages.selections import BEING_SELECTED
-from quorate.node.store import LifetimeRequest
+from quorate.node.store import ExpiryRequest
 from tests.unit.resp_session import Session, command
 
 FAILURE = Failure("unavailable", "1 of 2 replicas answered", ["n2"])
@@ -95,7 +95,7 @@ def test_set_reads_a_lifetime_alike_with_and_without_other_options(option: str) 
 @pytest.mark.parametrize("before", [["DEL", "k"], ["SET", "k", 2**63 - 2], ["SET", "k", "x"], ["HSET", "k", "f", "v"]])
 def test_increments_and_hset_reply_alike_on_the_direct_and_the_general_path(before: list[Any]) -> None:
     amounts = ["1", "999999999", "9999999999", "0", "007", "-1", "1.5", ""]
-    fields = ["f", "", *["f" * (limits.CELL_NAME_BYTES_MAX + more) for more in (-1, 0, 1)]]
+    fields = ["f", "", *["f" * (limits.ELEMENT_NAME_BYTES_MAX + more) for more in (-1, 0, 1)]]
     for arguments in (
         ["INCR", "k"],
         ["DECR", "k"],
@@ -332,7 +332,7 @@ def test_a_change_of_the_lifetime_writes_no_value() -> None:
     requests = len(session.store.requests)
     for arguments in (["EXPIRE", "k", 10], ["GETEX", "k", "EX", 10], ["PERSIST", "k"]):
         session.call(*arguments)
-    assert [type(request) for request in session.store.requests[requests:]] == [LifetimeRequest] * 3
+    assert [type(request) for request in session.store.requests[requests:]] == [ExpiryRequest] * 3
     assert session.call("KV.GET", "k") == before
 
 

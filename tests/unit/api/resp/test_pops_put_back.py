@@ -13,7 +13,7 @@ from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardPut, ForwardReply, WriteReply
 from quorate.dynamo.quorum.requests import PutResult
-from quorate.node.leases.messages import TurnEnd
+from quorate.node.leases.messages import LeaseEnd
 from quorate.node.regions.messages import FarWrite
 from quorate.node.store import MembershipChange
 from tests.unit.membership_cluster import MembershipCluster
@@ -28,7 +28,7 @@ def leave_during(cluster: TaggedCluster, node: int, take: str) -> Session:
     """Returns when the pop is stored, and its client has closed the connection."""
     cluster.sent.clear()
     client = send(cluster, node, on_key(take))
-    while not any(isinstance(message, TurnEnd) for _, _, message in cluster.sent):
+    while not any(isinstance(message, LeaseEnd) for _, _, message in cluster.sent):
         cluster.world.run(0.25)
     assert client.server.pops_in_flight
     client.connection.connection_lost(None)

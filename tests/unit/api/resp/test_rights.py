@@ -278,7 +278,7 @@ def test_a_name_without_a_valid_bucket_needs_rights_to_the_default_one(name: byt
     assert [request for request in session.store.requests if isinstance(request, PutRequest | GetRequest)] == []
 
 
-def test_only_an_admin_reaches_a_staged_bucket_generation() -> None:
+def test_only_an_admin_reaches_a_staged_bucket_epoch() -> None:
     session = session_of()
     assert session.error("KV.PUT", "carts:a", "v", "STAGED", 7).startswith("NOPERM")
     assert session.error("KV.GET", "carts:a", "STAGED", 7).startswith("NOPERM")

@@ -15,7 +15,7 @@ from quorate.api.resp.scripting.scripts import CHANNEL
 from quorate.data.rights import Need
 from quorate.dynamo.quorum.requests import GetRequest, PutRequest
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.store import KeysRequest, LifetimeRequest
+from quorate.node.store import ExpiryRequest, KeysRequest
 from tests.unit.api.resp.user_sessions import OPERATORS, key_commands
 from tests.unit.isolated_sessions import SERIALISED, Client, Clients, as_text
 from tests.unit.resp_session import Session, command
@@ -124,7 +124,7 @@ def test_every_command_is_refused_and_audited(state: str, caplog: pytest.LogCapt
         assert str(reply).startswith("NOPERM"), words
         [denied] = [record.getMessage() for record in caplog.records if record.getMessage().startswith("denied")]
         assert "address=127.0.0.1 " in denied and words[0].lower() in denied, words
-        on_keys = (GetRequest, PutRequest, KeysRequest, LifetimeRequest)
+        on_keys = (GetRequest, PutRequest, KeysRequest, ExpiryRequest)
         assert all(isinstance(one, on_keys) and one.bucket == b"carts" for one in session.store.requests), words
         assert [one for one in session.store.published if one[0] != CHANNEL] == [], words
 

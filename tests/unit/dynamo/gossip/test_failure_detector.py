@@ -162,8 +162,8 @@ def test_a_slow_peer_is_avoided_by_reads_and_used_again_when_it_recovers() -> No
 
 def test_a_peer_that_falls_silent_is_suspected_soon_avoided_and_welcomed_back() -> None:
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(b"k")
-    coordinator, victim = homes[0], homes[1]
+    write_replicas, fallbacks = cluster.preference_list(b"k")
+    coordinator, victim = write_replicas[0], write_replicas[1]
     detector = cluster.nodes[coordinator].peers.detector
     cluster.muted = {victim}
     for _ in range(4):
@@ -172,7 +172,7 @@ def test_a_peer_that_falls_silent_is_suspected_soon_avoided_and_welcomed_back() 
     assert list(detector.suspects) == [victim]
     cluster.sent.clear()
     assert isinstance(cluster.put(coordinator, b"k", b"v2"), PutResult)
-    assert {target for _, target, _ in cluster.sent} >= {homes[2], fallbacks[0]}
+    assert {target for _, target, _ in cluster.sent} >= {write_replicas[2], fallbacks[0]}
     assert victim not in {target for _, target, _ in cluster.sent}
     cluster.muted = set()
     cluster.world.run(PROBE_INTERVAL_MAX_MS + 10 * TICK_INTERVAL_MS)
@@ -182,15 +182,15 @@ def test_a_peer_that_falls_silent_is_suspected_soon_avoided_and_welcomed_back() 
 
 def test_one_silent_request_is_one_observation_and_late_helpers_are_not_blamed_for_its_age() -> None:
     cluster = SmallCluster(size=5)
-    homes, _ = cluster.preference_list(b"k")
-    coordinator = homes[0]
-    cluster.muted = cluster.talking = set(homes[1:])
+    write_replicas, _ = cluster.preference_list(b"k")
+    coordinator = write_replicas[0]
+    cluster.muted = cluster.talking = set(write_replicas[1:])
     cluster.call(lambda reply: cluster.nodes[coordinator].get(_get(b"k"), reply))
     cluster.world.run(1_500)
     detector = cluster.nodes[coordinator].peers.detector
     now_ms = cluster.world.now_ms
     assert not detector.suspects
-    assert all(detector.view(member, now_ms).failures <= 1.0 for member in homes[1:])
+    assert all(detector.view(member, now_ms).failures <= 1.0 for member in write_replicas[1:])
 
 
 def _get(key: bytes) -> object:

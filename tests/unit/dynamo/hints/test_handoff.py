@@ -26,7 +26,7 @@ def with_hints(count: int, size: int = 3, home: int = 3) -> SmallCluster:
     for index in range(count):
         result = cluster.put(1, b"k%04d" % index, b"v", w=1)
         assert isinstance(result, PutResult)
-    assert sum(by_home.get(home, 0) for by_home in cluster.hints().values()) == count
+    assert sum(by_replica.get(home, 0) for by_replica in cluster.hints().values()) == count
     return cluster
 
 
@@ -206,7 +206,7 @@ def test_a_fenced_holder_neither_delivers_nor_forgets() -> None:
 
 def test_full_hint_stores_shed_with_a_time_to_come_back_and_nothing_is_done() -> None:
     cluster = SmallCluster(size=5, options=NodeOptions(hints_bytes_max=60))
-    homes, fallbacks = cluster.preference_list(b"k")
+    write_replicas, fallbacks = cluster.preference_list(b"k")
     for number in cluster.nodes:
         if number != fallbacks[0]:
             cluster.kill(number)
@@ -218,7 +218,7 @@ def test_full_hint_stores_shed_with_a_time_to_come_back_and_nothing_is_done() ->
     assert node.load.in_flight == node.load.in_flight_bytes == 0
     assert not node.peers.requests.pending
     assert isinstance(cluster.get(fallbacks[0], b"k", r=1), Failure)
-    assert homes
+    assert write_replicas
 
 
 def test_a_hint_that_its_home_never_takes_holds_up_no_other() -> None:

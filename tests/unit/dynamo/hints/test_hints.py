@@ -11,7 +11,7 @@ from quorate.dynamo.hints.store import HintStore
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Record, Sibling, decode_record, encode_record
 from quorate.node.pages.replica.store import PageStore
-from quorate.node.retries.deduplication_store import EndingStore
+from quorate.node.retries.deduplication_store import DeduplicationStore
 from quorate.storage.commit_queue import CommitQueue
 from tests.unit.small_cluster import DictEngine, Ports, World
 
@@ -36,7 +36,7 @@ class Bench:
     def restart(self) -> None:
         self.commits = CommitQueue(self.engine, self.ports, lambda error: None)
         self.store = HintStore(
-            endings=EndingStore(self.engine, self.commits),
+            endings=DeduplicationStore(self.engine, self.commits),
             pages=PageStore(self.commits, self.ports, lambda event: None),
             engine=self.engine,
             commits=self.commits,
@@ -78,7 +78,7 @@ def test_later_writes_are_merged() -> None:
     ((stored_key, stored),) = bench.store.page(3, b"", 10)
     hint = unpack_hint(stored_key, stored)
     assert decode_record(hint.body).clock == {7: 1, 8: 1}
-    assert bench.store.by_home[3].hints == 1
+    assert bench.store.by_replica[3].hints == 1
 
 
 def test_counts_are_exact_and_survive_a_restart() -> None:
@@ -90,15 +90,15 @@ def test_counts_are_exact_and_survive_a_restart() -> None:
     for stored_key, stored in bench.store.page(4, b"", 3):
         assert bench.store.remove_if_unchanged(stored_key, stored)
     bench.world.run(1)
-    counts = {home: (count.hints, count.size_bytes) for home, count in bench.store.by_home.items()}
+    counts = {home: (count.hints, count.size_bytes) for home, count in bench.store.by_replica.items()}
     assert (counts[3][0], counts[4][0]) == (5, 2)
     assert bench.store.size_bytes == bench.stored_bytes() == counts[3][1] + counts[4][1]
     bench.restart()
-    assert {home: (count.hints, count.size_bytes) for home, count in bench.store.by_home.items()} == counts
+    assert {home: (count.hints, count.size_bytes) for home, count in bench.store.by_replica.items()} == counts
     for home in (3, 4):
         for stored_key, stored in bench.store.page(home, b"", 10):
             bench.store.remove_if_unchanged(stored_key, stored)
-    assert (bench.store.by_home, bench.store.size_bytes) == ({}, 0)
+    assert (bench.store.by_replica, bench.store.size_bytes) == ({}, 0)
 
 
 def test_the_bound_on_bytes_is_exact_and_what_is_above_is_refused_and_counted() -> None:
@@ -134,7 +134,7 @@ def test_a_hint_that_was_written_to_meanwhile_is_not_removed() -> None:
     ((_, changed),) = bench.store.page(3, b"", 10)
     assert bench.store.remove_if_unchanged(stored_key, changed)
     assert not bench.store.remove_if_unchanged(stored_key, changed), "once"
-    assert bench.store.by_home == {}
+    assert bench.store.by_replica == {}
 
 
 def test_pages_go_in_key_order_and_stay_within_one_home() -> None:
@@ -164,7 +164,7 @@ def test_a_damaged_hint_is_reported_never_used_and_replaced_by_the_next() -> Non
     found, _ = bench.store.held([3], KEY)
     assert found is not None
     assert found.clock == {8: 1}
-    assert (bench.store.by_home[3].hints, bench.store.size_bytes) == (1, bench.stored_bytes())
+    assert (bench.store.by_replica[3].hints, bench.store.size_bytes) == (1, bench.stored_bytes())
 
 
 def test_what_is_held_is_merged_over_homes_and_the_actor_is_that_of_one_hint() -> None:

@@ -50,13 +50,13 @@ def test_a_write_that_must_not_be_repeated_is_not(silent: SmallCluster, more: di
 def test_what_may_have_been_done_elsewhere_never_becomes_not_done() -> None:
     """The fallback can be refused too, and its refusal says nothing of the node that fell silent."""
     cluster = SmallCluster(5)
-    homes, (node, other) = cluster.preference_list(KEY)
-    cluster.muted = set(homes)
+    write_replicas, (node, other) = cluster.preference_list(KEY)
+    cluster.muted = set(write_replicas)
 
     def later() -> None:
         # What is left is one node, and W=2 cannot be met any more.
         cluster.kill(other)
-        for home in homes[1:]:
+        for home in write_replicas[1:]:
             cluster.cut(node, home)
 
     cluster.world.at(500, later)

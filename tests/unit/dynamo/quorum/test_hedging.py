@@ -103,9 +103,9 @@ def test_with_nobody_left_to_ask_it_sends_no_more_and_keeps_the_deadline() -> No
 def test_one_reserve_after_the_other_is_asked_each_at_its_reminder() -> None:
     cluster = SmallCluster(size=6)
     cluster.talking = set(cluster.nodes)
-    homes, _ = cluster.preference_list(b"k")
-    cluster.kill(homes[1])
-    reader = homes[0]
+    write_replicas, _ = cluster.preference_list(b"k")
+    cluster.kill(write_replicas[1])
+    reader = write_replicas[0]
     cluster.muted = {number for number in cluster.nodes if number != reader}
     replies: list[object] = []
     cluster.world.run(50)
@@ -118,7 +118,7 @@ def test_one_reserve_after_the_other_is_asked_each_at_its_reminder() -> None:
     assert counts == sorted(counts)
     assert counts[-1] == 4, "one home and three fallbacks that may hold hints"
     assert len(set(asked(cluster))) == 4
-    assert asked(cluster)[0] == homes[2]
+    assert asked(cluster)[0] == write_replicas[2]
 
 
 def test_a_replica_that_does_not_answer_is_noticed_though_hedges_answer_for_it() -> None:

@@ -21,15 +21,15 @@ KEY = b"k"
 def test_a_commit_after_the_deadline_spreads_the_whole_record(isolated: bool) -> None:
     """`isolated`: no fallback is in reach either, so hints for some homes are the coordinator's from the start."""
     cluster = SmallCluster(5)
-    homes, fallbacks = cluster.preference_list(KEY)
-    first = cluster.put(homes[0], KEY, b"old", w=3)
+    write_replicas, fallbacks = cluster.preference_list(KEY)
+    first = cluster.put(write_replicas[0], KEY, b"old", w=3)
     assert isinstance(first, PutResult)
     if isolated:
-        for other in (*homes[2:], *fallbacks):
-            cluster.cut(homes[0], other)
-    ports = cluster.ports[homes[0]]
+        for other in (*write_replicas[2:], *fallbacks):
+            cluster.cut(write_replicas[0], other)
+    ports = cluster.ports[write_replicas[0]]
     ports.call_soon = lambda callback: cluster.world.at(100, callback)  # type: ignore[method-assign]
-    result = cluster.put(homes[0], KEY, b"new", first.context, timeout_ms=20, w=2)
+    result = cluster.put(write_replicas[0], KEY, b"new", first.context, timeout_ms=20, w=2)
     assert isinstance(result, Failure)
     assert result.kind == "unknown"
     del ports.call_soon  # type: ignore[method-assign]
@@ -38,17 +38,21 @@ def test_a_commit_after_the_deadline_spreads_the_whole_record(isolated: bool) ->
     cluster.world.run(10_000)
     bodies = [body for body in cluster.bodies(KEY) if body is not None]
     assert (len(bodies), len(set(bodies))) == (3, 1)
-    assert cluster.values(homes[1], KEY, r=3) == [b"new"]
+    assert cluster.values(write_replicas[1], KEY, r=3) == [b"new"]
     assert cluster.hints() == {}
 
 
 def test_a_replica_takes_no_empty_record() -> None:
     cluster = SmallCluster(5)
-    homes, fallbacks = cluster.preference_list(KEY)
-    assert isinstance(cluster.put(homes[0], KEY, b"v", w=3), PutResult)
+    write_replicas, fallbacks = cluster.preference_list(KEY)
+    assert isinstance(cluster.put(write_replicas[0], KEY, b"v", w=3), PutResult)
     write = next(message for _, _, message in cluster.sent if isinstance(message, Write))
     with pytest.raises(PeerError, match="cannot be read"):
-        cluster.nodes[homes[1]].on_message(homes[0], Write(9, 100, 1, write.key, b"", 0, write.previous_digest), 0.0)
+        cluster.nodes[write_replicas[1]].on_message(
+            write_replicas[0], Write(9, 100, 1, write.key, b"", 0, write.previous_digest), 0.0
+        )
     with pytest.raises(PeerError):
-        cluster.nodes[fallbacks[0]].on_message(homes[0], HintedWrite(9, 100, 1, homes[1], write.key, b"", 0), 0.0)
-    assert cluster.values(homes[1], KEY, r=3) == [b"v"]
+        cluster.nodes[fallbacks[0]].on_message(
+            write_replicas[0], HintedWrite(9, 100, 1, write_replicas[1], write.key, b"", 0), 0.0
+        )
+    assert cluster.values(write_replicas[1], KEY, r=3) == [b"v"]

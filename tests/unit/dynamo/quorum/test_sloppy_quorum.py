@@ -30,21 +30,21 @@ def revive(cluster: SmallCluster) -> None:
 
 
 def homes_agree(cluster: SmallCluster, key: bytes = KEY) -> bool:
-    homes, fallbacks = cluster.preference_list(key)
+    write_replicas, fallbacks = cluster.preference_list(key)
     bodies = cluster.bodies(key)
-    held = [bodies[home - 1] for home in homes]
+    held = [bodies[home - 1] for home in write_replicas]
     assert all(bodies[fallback - 1] is None for fallback in fallbacks), "no fallback holds data of its own"
     return None not in held and len(set(held)) == 1
 
 
 def test_two_homes_down_and_the_put_succeeds_is_read_back_and_comes_home() -> None:
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(KEY)
-    cluster.kill(homes[1])
-    cluster.kill(homes[2])
-    assert isinstance(cluster.put(homes[0], KEY, b"v", w=3), PutResult)
-    assert cluster.hints() == {fallbacks[0]: {homes[1]: 1}, fallbacks[1]: {homes[2]: 1}}
-    assert cluster.values(homes[0], KEY, r=3) == [b"v"]
+    write_replicas, fallbacks = cluster.preference_list(KEY)
+    cluster.kill(write_replicas[1])
+    cluster.kill(write_replicas[2])
+    assert isinstance(cluster.put(write_replicas[0], KEY, b"v", w=3), PutResult)
+    assert cluster.hints() == {fallbacks[0]: {write_replicas[1]: 1}, fallbacks[1]: {write_replicas[2]: 1}}
+    assert cluster.values(write_replicas[0], KEY, r=3) == [b"v"]
     revive(cluster)
     assert homes_agree(cluster)
     assert cluster.hints() == {}
@@ -77,7 +77,7 @@ def test_with_w_above_what_is_reachable_nothing_is_done() -> None:
 def test_a_fallback_coordinates_under_its_own_actor_and_issues_no_dot_twice() -> None:
     """What it wrote before it goes on with; what has gone home it does not."""
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(KEY)
+    write_replicas, fallbacks = cluster.preference_list(KEY)
     dots: list[tuple[int, int]] = []
     coordinator = fallbacks[0]
 
@@ -88,7 +88,7 @@ def test_a_fallback_coordinates_under_its_own_actor_and_issues_no_dot_twice() ->
         dots.extend(sorted(own.items())[-1:])
 
     for turn in range(3):
-        for home in homes:
+        for home in write_replicas:
             cluster.cut(coordinator, home)
         put(b"a%d" % turn)
         put(b"b%d" % turn)
@@ -96,7 +96,7 @@ def test_a_fallback_coordinates_under_its_own_actor_and_issues_no_dot_twice() ->
         cluster.world.run(3_000)
         assert coordinator not in cluster.hints()
     assert len(dots) == len(set(dots)) == 6
-    written = cluster.values(homes[0], KEY, r=3)
+    written = cluster.values(write_replicas[0], KEY, r=3)
     assert written == [b"b0", b"b1", b"b2"], "each time it knew nothing any more of what had gone home"
     assert homes_agree(cluster)
 
@@ -104,20 +104,20 @@ def test_a_fallback_coordinates_under_its_own_actor_and_issues_no_dot_twice() ->
 def test_an_actor_is_not_gone_on_with_from_a_hint_that_has_forgotten_some_of_its_events() -> None:
     """The hint of one home goes home; the hint of another, kept earlier, holds the same actor with fewer events."""
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(KEY)
+    write_replicas, fallbacks = cluster.preference_list(KEY)
     coordinator = fallbacks[0]
     node = cluster.nodes[coordinator]
-    for home in homes:
+    for home in write_replicas:
         cluster.cut(coordinator, home)
     first = cluster.put(coordinator, KEY, b"1", w=1)
     assert isinstance(first, PutResult)
-    _, actor = node.storage.hints.held(homes, next_key(cluster, coordinator), homes[0])
+    _, actor = node.storage.hints.held(write_replicas, next_key(cluster, coordinator), write_replicas[0])
     assert member_of(actor) == coordinator
-    _, other = node.storage.hints.held(homes, next_key(cluster, coordinator), homes[1])
+    _, other = node.storage.hints.held(write_replicas, next_key(cluster, coordinator), write_replicas[1])
     assert other == 0, "the hint for this home may be older"
-    cluster.cut_links -= {(coordinator, homes[0]), (homes[0], coordinator)}
-    del node.peers.disconnected[homes[0]]  # Usable again, and the hint still here.
-    cluster.nodes[homes[0]].fence.put_up(Cause.DISK_FAILED, "a test")
+    cluster.cut_links -= {(coordinator, write_replicas[0]), (write_replicas[0], coordinator)}
+    del node.peers.disconnected[write_replicas[0]]  # Usable again, and the hint still here.
+    cluster.nodes[write_replicas[0]].read_only_mode.enter(Cause.DISK_FAILED, "a test")
     second = cluster.nodes[coordinator].coordinator
     bucket = node.view.bucket(b"b")
     partition, placement = second.place(bucket, b"b", KEY)
@@ -135,8 +135,8 @@ def next_key(cluster: SmallCluster, holder: int) -> bytes:
 
 def test_what_was_written_last_on_each_side_of_a_partition_is_kept() -> None:
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(KEY)
-    left, right = [homes[0], fallbacks[0]], [homes[1], homes[2], fallbacks[1]]
+    write_replicas, fallbacks = cluster.preference_list(KEY)
+    left, right = [write_replicas[0], fallbacks[0]], [write_replicas[1], write_replicas[2], fallbacks[1]]
     for one in left:
         for other in right:
             cluster.cut(one, other)
@@ -144,7 +144,7 @@ def test_what_was_written_last_on_each_side_of_a_partition_is_kept() -> None:
         assert isinstance(cluster.put(coordinator, KEY, b"n%d" % coordinator, w=2), PutResult)
     revive(cluster)
     assert homes_agree(cluster)
-    assert cluster.values(homes[0], KEY, r=3) == sorted(b"n%d" % side[-1] for side in (left, right))
+    assert cluster.values(write_replicas[0], KEY, r=3) == sorted(b"n%d" % side[-1] for side in (left, right))
     for body in cluster.bodies(KEY):
         if body is not None:
             check(decode_record(body))
@@ -152,8 +152,8 @@ def test_what_was_written_last_on_each_side_of_a_partition_is_kept() -> None:
 
 def test_a_read_finds_what_only_fallbacks_hold() -> None:
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(KEY)
-    for home in homes:
+    write_replicas, fallbacks = cluster.preference_list(KEY)
+    for home in write_replicas:
         cluster.kill(home)
     assert isinstance(cluster.put(fallbacks[0], KEY, b"v", w=2), PutResult)
     cluster.sent.clear()
@@ -167,11 +167,11 @@ def test_a_read_finds_what_only_fallbacks_hold() -> None:
 
 def test_a_read_asks_fallbacks_before_suspects_that_are_connected_and_silent() -> None:
     cluster = SmallCluster(size=5)
-    homes, _ = cluster.preference_list(KEY)
-    reader = homes[0]
+    write_replicas, _ = cluster.preference_list(KEY)
+    reader = write_replicas[0]
     detector = cluster.nodes[reader].peers.detector
-    cluster.muted = set(homes[1:])
-    for home in homes[1:]:
+    cluster.muted = set(write_replicas[1:])
+    for home in write_replicas[1:]:
         for _ in range(3):
             detector.on_timeout(home, 1.0, cluster.world.now_ms + 100)
     assert isinstance(cluster.put(reader, KEY, b"v"), PutResult)
@@ -182,11 +182,11 @@ def test_a_read_asks_fallbacks_before_suspects_that_are_connected_and_silent() -
 
 def test_a_strict_bucket_takes_no_fallbacks_word_for_what_is_not_there() -> None:
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(KEY)
+    write_replicas, fallbacks = cluster.preference_list(KEY)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"strict": "true", "r": "1"}, reply))
     cluster.world.run(100)
-    assert isinstance(cluster.put(homes[0], KEY, b"v", w=3), PutResult)
-    for home in homes:
+    assert isinstance(cluster.put(write_replicas[0], KEY, b"v", w=3), PutResult)
+    for home in write_replicas:
         cluster.kill(home)
     result = cluster.get(fallbacks[0], KEY)
     assert isinstance(result, Failure)
@@ -195,22 +195,22 @@ def test_a_strict_bucket_takes_no_fallbacks_word_for_what_is_not_there() -> None
 
 def test_a_slow_home_is_replaced_after_the_retry_time_within_the_budget() -> None:
     cluster = SmallCluster(size=5)
-    homes, _ = cluster.preference_list(KEY)
-    node = cluster.nodes[homes[0]]
-    cluster.muted = {homes[1], homes[2]}
+    write_replicas, _ = cluster.preference_list(KEY)
+    node = cluster.nodes[write_replicas[0]]
+    cluster.muted = {write_replicas[1], write_replicas[2]}
     begin = cluster.world.now_ms
-    assert isinstance(cluster.put(homes[0], KEY, b"v"), PutResult)
+    assert isinstance(cluster.put(write_replicas[0], KEY, b"v"), PutResult)
     took_ms = cluster.world.now_ms - begin
     assert NodeOptions().retry_ms <= took_ms < NodeOptions().retry_ms + 50
     node.load.retries.tokens = 0.0
-    node.peers.detector.on_answer(homes[1], 1.0)
-    node.peers.detector.on_answer(homes[2], 1.0)
+    node.peers.detector.on_answer(write_replicas[1], 1.0)
+    node.peers.detector.on_answer(write_replicas[2], 1.0)
     cluster.sent.clear()
-    late = cluster.put(homes[0], KEY, b"w", timeout_ms=300)
+    late = cluster.put(write_replicas[0], KEY, b"w", timeout_ms=300)
     assert isinstance(late, Failure)
     assert late.kind == "unknown"
     assert not any(isinstance(message, HintedWrite) for _, _, message in cluster.sent), "the budget was used up"
-    assert cluster.hints()[homes[0]] == dict.fromkeys(sorted(homes[1:]), 1), "so the hints are here"
+    assert cluster.hints()[write_replicas[0]] == dict.fromkeys(sorted(write_replicas[1:]), 1), "so the hints are here"
     cluster.world.run(1_000)
     assert node.load.in_flight_bytes == node.load.in_flight == 0
     revive(cluster)
@@ -221,14 +221,14 @@ def test_a_slow_home_is_replaced_after_the_retry_time_within_the_budget() -> Non
 def test_a_slow_home_and_its_fallback_count_as_one() -> None:
     """The hint may have gone home since, and what was two copies is one."""
     cluster = SmallCluster(size=4)
-    homes, fallbacks = cluster.preference_list(KEY)
-    cluster.delay_ms = dict.fromkeys(homes[1:], 300)
+    write_replicas, fallbacks = cluster.preference_list(KEY)
+    cluster.delay_ms = dict.fromkeys(write_replicas[1:], 300)
     replies: list[object] = []
     request = PutRequest(b"b", KEY, b"v", w=3)
-    cluster.nodes[homes[0]].put(request, replies.append)
+    cluster.nodes[write_replicas[0]].put(request, replies.append)
     cluster.world.run(200)
     (covered,) = cluster.hints()[fallbacks[0]]
-    cluster.muted = {home for home in homes[1:] if home != covered}
+    cluster.muted = {home for home in write_replicas[1:] if home != covered}
     cluster.world.run(700)
     assert replies == [], "the home has acknowledged as well"
     cluster.world.run(200)
@@ -244,52 +244,52 @@ def test_a_fallback_that_counts_beside_its_home_is_caught() -> None:
 
 def test_when_a_put_ends_every_home_that_did_not_acknowledge_has_its_hint_somewhere() -> None:
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(KEY)
-    cluster.muted = {homes[2]}
-    assert isinstance(cluster.put(homes[0], KEY, b"v"), PutResult)
+    write_replicas, fallbacks = cluster.preference_list(KEY)
+    cluster.muted = {write_replicas[2]}
+    assert isinstance(cluster.put(write_replicas[0], KEY, b"v"), PutResult)
     assert cluster.hints() == {}, "two of three have acknowledged, and the third may still"
     cluster.world.run(1_100)
-    assert cluster.hints() == {homes[0]: {homes[2]: 1}}
-    cluster.kill(homes[2])
+    assert cluster.hints() == {write_replicas[0]: {write_replicas[2]: 1}}
+    cluster.kill(write_replicas[2])
     cluster.muted = {fallbacks[0]}
-    assert isinstance(cluster.put(homes[0], KEY, b"w"), PutResult)
+    assert isinstance(cluster.put(write_replicas[0], KEY, b"w"), PutResult)
     cluster.world.run(1_100)
-    assert cluster.hints()[homes[0]] == {homes[2]: 1}
-    node = cluster.nodes[homes[0]]
+    assert cluster.hints()[write_replicas[0]] == {write_replicas[2]: 1}
+    node = cluster.nodes[write_replicas[0]]
     assert node.load.in_flight_bytes == node.load.in_flight == 0
     assert not any(isinstance(operation, PutOperation) for operation in node.peers.requests.pending.values())
     revive(cluster)
-    assert cluster.values(homes[2], KEY, r=1) == [b"w"]
+    assert cluster.values(write_replicas[2], KEY, r=1) == [b"w"]
 
 
 def test_a_home_that_refuses_or_goes_away_in_the_middle_is_replaced_at_once() -> None:
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(KEY)
-    cluster.nodes[homes[1]].fence.put_up(Cause.DISK_FAILED, "a test")
+    write_replicas, fallbacks = cluster.preference_list(KEY)
+    cluster.nodes[write_replicas[1]].read_only_mode.enter(Cause.DISK_FAILED, "a test")
     replies: list[object] = []
     begin = cluster.world.now_ms
-    cluster.nodes[homes[0]].put(PutRequest(b"b", KEY, b"v", w=3), replies.append)
+    cluster.nodes[write_replicas[0]].put(PutRequest(b"b", KEY, b"v", w=3), replies.append)
     cluster.world.run(0.5)
-    cluster.kill(homes[2])
+    cluster.kill(write_replicas[2])
     while not replies:
         cluster.world.run(1)
     assert isinstance(replies[0], PutResult)
     assert cluster.world.now_ms - begin < 20
     hints = cluster.hints()
-    assert {home for by_home in hints.values() for home in by_home} == {homes[1], homes[2]}
+    assert {home for by_replica in hints.values() for home in by_replica} == {write_replicas[1], write_replicas[2]}
     assert set(hints) == set(fallbacks)
     assert cluster.counter("writes_to_fallbacks") == 2
 
 
 def test_each_fallback_is_sent_a_put_once_also_if_a_home_is_lost_while_it_leaves() -> None:
     cluster = SmallCluster(size=5)
-    homes, _ = cluster.preference_list(KEY)
-    cluster.kill(homes[1])
-    wire = cluster.nodes[homes[0]].ports.transport
+    write_replicas, _ = cluster.preference_list(KEY)
+    cluster.kill(write_replicas[1])
+    wire = cluster.nodes[write_replicas[0]].ports.transport
     send = wire.send
-    wire.send = lambda member, message: member != homes[2] and send(member, message)  # type: ignore[method-assign]
+    wire.send = lambda member, message: member != write_replicas[2] and send(member, message)  # type: ignore[method-assign]
     cluster.sent.clear()
-    assert isinstance(cluster.put(homes[0], KEY, b"v", w=3), PutResult)
+    assert isinstance(cluster.put(write_replicas[0], KEY, b"v", w=3), PutResult)
     hinted = [target for _, target, message in cluster.sent if isinstance(message, HintedWrite)]
     assert len(hinted) == len(set(hinted)) == 2
 
@@ -297,8 +297,8 @@ def test_each_fallback_is_sent_a_put_once_also_if_a_home_is_lost_while_it_leaves
 def test_what_one_replica_sheds_does_not_fall_on_the_next_beyond_the_budget() -> None:
     """Rejected writes that are retried at once elsewhere spread the overload."""
     cluster = SmallCluster(size=5)
-    homes, _ = cluster.preference_list(KEY)
-    node = cluster.nodes[homes[0]]
+    write_replicas, _ = cluster.preference_list(KEY)
+    node = cluster.nodes[write_replicas[0]]
     transmit = cluster.transmit
 
     def shedding(sender: int, target: int, message: object) -> None:
@@ -309,7 +309,7 @@ def test_what_one_replica_sheds_does_not_fall_on_the_next_beyond_the_budget() ->
     cluster.transmit = shedding  # type: ignore[method-assign]
     node.load.retries.tokens = 2.0
     for index in range(20):
-        result = cluster.put(homes[0], KEY, b"%d" % index)
+        result = cluster.put(write_replicas[0], KEY, b"%d" % index)
         assert isinstance(result, Failure)
         assert result.kind == "unknown"
     assert cluster.counter("writes_to_fallbacks") == 3, "two tokens, and one earned by twenty puts"
@@ -318,11 +318,11 @@ def test_what_one_replica_sheds_does_not_fall_on_the_next_beyond_the_budget() ->
 
 def test_a_put_is_handed_to_suspects_only_if_it_is_strict() -> None:
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(KEY)
+    write_replicas, fallbacks = cluster.preference_list(KEY)
     outsider = fallbacks[0]
     detector = cluster.nodes[outsider].peers.detector
-    cluster.muted = set(homes)
-    for home in homes:
+    cluster.muted = set(write_replicas)
+    for home in write_replicas:
         for _ in range(3):
             detector.on_timeout(home, 1.0, cluster.world.now_ms + 100)
     begin = cluster.world.now_ms

@@ -22,9 +22,9 @@ from quorate.net.codec import encode_messages, weigh
 from quorate.net.messages import Status
 from quorate.node.messages import Message
 from quorate.node.store import Admin, MembershipChange
+from tests.unit.bootstrap_cluster import come_back_empty, until_filled
 from tests.unit.bucket_commands import restore
 from tests.unit.exchange_cluster import damage, held, plant, record_of, sent, stored_key
-from tests.unit.filling_cluster import come_back_empty, until_filled
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster
 from tests.unit.tree_twin import differing, digests_in
@@ -190,7 +190,7 @@ def _deadline_passes(cluster: SmallCluster) -> None:
 
 
 def _turns_out_old(cluster: SmallCluster) -> None:
-    cluster.nodes[1].filling.held_back[stored_key(cluster, b"k")[1]] = True
+    cluster.nodes[1].bootstrap.held_back[stored_key(cluster, b"k")[1]] = True
 
 
 def _disk_fails(cluster: SmallCluster) -> None:

@@ -16,8 +16,7 @@ from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
 from quorate.node.listing.messages import Scan, ScanPosition, ScanReply
 from quorate.node.store import KeysPage, KeysRequest
-from tests.unit.exchange_cluster import held, put_raw, stored_key
-from tests.unit.filling_cluster import (
+from tests.unit.bootstrap_cluster import (
     KEYS,
     come_back_empty,
     filled,
@@ -27,6 +26,7 @@ from tests.unit.filling_cluster import (
     trees_equal,
     until_filled,
 )
+from tests.unit.exchange_cluster import held, put_raw, stored_key
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -37,7 +37,7 @@ def acknowledged_by_two(cluster: SmallCluster, first: int, second: int, third: i
     assert isinstance(cluster.put(first, key, b"v", w=2), PutResult)
     cluster.world.run(50)
     cluster.wipe(first)  # And with it the hint for the third.
-    assert not cluster.nodes[second].storage.hints.by_home
+    assert not cluster.nodes[second].storage.hints.by_replica
 
 
 def reply_of(cluster: SmallCluster, number: int, message: Read | Scan) -> ReadReply | ScanReply:
@@ -91,23 +91,23 @@ def test_a_restarted_node_that_was_whole_serves_at_once() -> None:
 def test_a_peer_that_keeps_hints_is_not_empty() -> None:
     """What they hold is acknowledged, and nowhere else."""
     cluster = SmallCluster(size=4, anti_entropy=True)
-    homes, (fallback,) = cluster.preference_list(b"k")
-    for home in homes[1:]:
-        cluster.cut(homes[0], home)
+    write_replicas, (fallback,) = cluster.preference_list(b"k")
+    for home in write_replicas[1:]:
+        cluster.cut(write_replicas[0], home)
         cluster.cut(fallback, home)
-    assert isinstance(cluster.put(homes[0], b"k", b"v", w=2), PutResult)
+    assert isinstance(cluster.put(write_replicas[0], b"k", b"v", w=2), PutResult)
     cluster.world.run(50)
     assert cluster.hints()[fallback]
-    cluster.wipe(homes[0])
-    for other in homes[1:]:
-        cluster.cut(homes[0], other)
-    cluster.join(homes[0])
+    cluster.wipe(write_replicas[0])
+    for other in write_replicas[1:]:
+        cluster.cut(write_replicas[0], other)
+    cluster.join(write_replicas[0])
     cluster.world.run(100)
-    assert not filled(cluster, homes[0])
+    assert not filled(cluster, write_replicas[0])
     cluster.heal()
-    until_filled(cluster, homes[0])
+    until_filled(cluster, write_replicas[0])
     cluster.world.run(5_000)
-    assert cluster.values(homes[0], b"k", r=3) == [b"v"]
+    assert cluster.values(write_replicas[0], b"k", r=3) == [b"v"]
 
 
 # --- what it answers meanwhile ---
@@ -275,19 +275,19 @@ def test_a_listing_through_it_does_not_count_what_it_lacks() -> None:
 
 def test_hints_are_handed_to_it_while_it_is_filled() -> None:
     cluster = SmallCluster(size=5, anti_entropy=True)
-    homes, fallbacks = cluster.preference_list(b"k")
-    cluster.wipe(homes[1])
-    assert isinstance(cluster.put(homes[0], b"k", b"v", w=3), PutResult)
-    assert cluster.hints() == {fallbacks[0]: {homes[1]: 1}}
-    cluster.cut(homes[1], homes[0])
-    cluster.cut(homes[1], homes[2])
-    cluster.join(homes[1])
+    write_replicas, fallbacks = cluster.preference_list(b"k")
+    cluster.wipe(write_replicas[1])
+    assert isinstance(cluster.put(write_replicas[0], b"k", b"v", w=3), PutResult)
+    assert cluster.hints() == {fallbacks[0]: {write_replicas[1]: 1}}
+    cluster.cut(write_replicas[1], write_replicas[0])
+    cluster.cut(write_replicas[1], write_replicas[2])
+    cluster.join(write_replicas[1])
     cluster.world.run(8_000)  # A majority tells it, the patience for the rest having run out.
-    assert not filled(cluster, homes[1]) and cluster.hints() == {}
-    assert cluster.bodies(b"k")[homes[1] - 1] is not None
+    assert not filled(cluster, write_replicas[1]) and cluster.hints() == {}
+    assert cluster.bodies(b"k")[write_replicas[1] - 1] is not None
     cluster.heal()
-    until_filled(cluster, homes[1])
-    assert cluster.values(homes[1], b"k", r=3) == [b"v"]
+    until_filled(cluster, write_replicas[1])
+    assert cluster.values(write_replicas[1], b"k", r=3) == [b"v"]
 
 
 def test_no_dot_of_the_former_incarnation_is_used_again() -> None:
@@ -397,7 +397,7 @@ def test_a_record_that_fails_to_be_read_here_does_hold_it_back(monkeypatch: pyte
         patch.setattr(commits, "_engine_get", fails)
         patch.setattr(cluster.engines[3], "get_many", lambda space, keys: [fails(space, key) for key in keys])
         cluster.world.run(10_000)
-        assert list(cluster.nodes[3].filling.partitions) == [failing[0] << 8 | failing[1]]
+        assert list(cluster.nodes[3].bootstrap.partitions) == [failing[0] << 8 | failing[1]]
     until_filled(cluster, 3)
     assert held(cluster, 3) == held(cluster, 1)
 
@@ -410,29 +410,29 @@ def test_comparing_one_bucket_on_demand_fills_nothing() -> None:
     cluster.join(3)
     cluster.world.run(100)
     cluster.muted.clear()
-    before = len(cluster.nodes[3].filling.partitions)
+    before = len(cluster.nodes[3].bootstrap.partitions)
     cluster.nodes[3].repair(b"other", lambda reply: None)
     cluster.world.run(600)
-    assert len(cluster.nodes[3].filling.partitions) == before
+    assert len(cluster.nodes[3].bootstrap.partitions) == before
 
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("was_held_back", [False, True])
-def test_a_node_that_begins_filling_late_does_not_wait_for_the_next_round(was_held_back: bool) -> None:
+def test_a_node_that_begins_bootstrap_late_does_not_wait_for_the_next_round(was_held_back: bool) -> None:
     cluster = stocked()
     cluster.world.run(30_000)
-    filling, counters = cluster.nodes[1].filling, cluster.nodes[1].ports.counters
+    bootstrap, counters = cluster.nodes[1].bootstrap, cluster.nodes[1].ports.counters
     if was_held_back:
-        filling.held_back[0] = True
-        filling.begin([0])
+        bootstrap.held_back[0] = True
+        bootstrap.begin([0])
         cluster.world.run(30_000)
     exchanges = counters["exchanges"]
     while counters["exchanges"] == exchanges:
         cluster.world.run(10)
     if was_held_back:
-        filling.release(0)
+        bootstrap.release(0)
     else:
-        filling.begin()
+        bootstrap.begin()
     assert not filled(cluster, 1)
     until_filled(cluster, 1, limit_ms=1_000)
     exchanges = counters["exchanges"]

@@ -7,8 +7,7 @@ import pytest
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.view import BucketView
 from quorate.node.store import KeysPage, KeysRequest
-from tests.unit.exchange_cluster import exchange, plant, record_of
-from tests.unit.filling_cluster import (
+from tests.unit.bootstrap_cluster import (
     KEYS,
     come_back_empty,
     filled,
@@ -18,6 +17,7 @@ from tests.unit.filling_cluster import (
     trees_equal,
     until_filled,
 )
+from tests.unit.exchange_cluster import exchange, plant, record_of
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -76,20 +76,20 @@ def test_what_a_new_disk_is_not_told_of_yet_stays_on_the_list() -> None:
     set_bucket(cluster, b"wide", n="5", r="2", w="2")
     cluster.wipe(2)
     cluster.boot(2)
-    filling = cluster.nodes[2].filling
-    filling.on_exchanged(1, in_vain=True)
-    assert len(filling.partitions) == cluster.ring.partitions
+    bootstrap = cluster.nodes[2].bootstrap
+    bootstrap.on_exchanged(1, in_vain=True)
+    assert len(bootstrap.partitions) == cluster.ring.partitions
 
 
 @pytest.mark.extended
-def test_a_partition_that_has_no_other_replica_any_more_ends_the_filling() -> None:
+def test_a_partition_that_has_no_other_replica_any_more_ends_the_bootstrap() -> None:
     """Held for a bucket with a larger n only, which then gets a smaller one: nobody compares it any more."""
     cluster = stocked(size=5)
     set_bucket(cluster, b"wide", n="5", r="2", w="2")
     come_back_empty(cluster, 2)
     cluster.world.run(20)
     narrow = [p for p, placement in enumerate(cluster.nodes[2].view.placements_of(3)) if not placement.stores]
-    listed = cluster.nodes[2].filling.partitions
+    listed = cluster.nodes[2].bootstrap.partitions
     assert narrow and all(partition in listed for partition in narrow)
     set_bucket(cluster, b"wide", n="3")
     until_filled(cluster, 2)

@@ -11,7 +11,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.repair.bootstrap import PATIENCE_MS
 from quorate.dynamo.ring.buckets import BucketProperties
-from tests.unit.filling_cluster import KEYS, come_back_empty, filled, noted, stocked, trees_equal, until_filled
+from tests.unit.bootstrap_cluster import KEYS, come_back_empty, filled, noted, stocked, trees_equal, until_filled
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -22,7 +22,7 @@ def test_a_peer_that_is_down_is_waited_for() -> None:
     come_back_empty(cluster, 3)
     cluster.world.run(60_000)
     assert not filled(cluster, 3)
-    assert cluster.nodes[3].filling.waits_for() == [1]
+    assert cluster.nodes[3].bootstrap.waits_for() == [1]
     assert all(cluster.values(3, key, r=2) == [b"v-" + key] for key in KEYS), "values are read all the same"
     assert isinstance(cluster.get(2, b"none", r=2), Failure)
     cluster.join(1)
@@ -110,23 +110,23 @@ def test_a_connected_peer_in_trouble_is_named(trouble: Callable[[SmallCluster, i
     come_back_empty(cluster, 3)
     cluster.world.run(60_000)
     assert not filled(cluster, 3)
-    assert cluster.nodes[3].filling.waits_for() == [1]
+    assert cluster.nodes[3].bootstrap.waits_for() == [1]
     assert all(cluster.values(3, key, r=1) == [b"v-" + key] for key in KEYS)
 
 
 def test_single_partitions_can_be_filled_anew() -> None:
     cluster = stocked()
-    filling = cluster.nodes[3].filling
+    bootstrap = cluster.nodes[3].bootstrap
     cluster.cut(1, 3)
     cluster.cut(2, 3)
-    filling.begin([3, 5])
-    assert list(filling.partitions) == [3, 5]
+    bootstrap.begin([3, 5])
+    assert list(bootstrap.partitions) == [3, 5]
     cluster.kill(3)
     cluster.join(3)
-    filling = cluster.nodes[3].filling
-    assert list(filling.partitions) == [3, 5], "it survives a restart"
-    filling.begin([4])
-    assert list(filling.partitions) == [3, 5, 4]
+    bootstrap = cluster.nodes[3].bootstrap
+    assert list(bootstrap.partitions) == [3, 5], "it survives a restart"
+    bootstrap.begin([4])
+    assert list(bootstrap.partitions) == [3, 5, 4]
     cluster.heal()
     until_filled(cluster, 3)
     assert not noted(cluster, 3)

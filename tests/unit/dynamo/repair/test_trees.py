@@ -222,7 +222,7 @@ def test_a_store_that_cannot_take_the_trees_away_takes_no_writes(bench: Bench) -
     bench.node.stop()
     bench.cluster.engines[1].failure = StorageError("Input/output error")
     bench.cluster.boot(1)
-    assert "Input/output error" in bench.node.fence.reason
+    assert "Input/output error" in bench.node.read_only_mode.reason
 
 
 # The walk, and what happens meanwhile.
@@ -273,11 +273,11 @@ def test_a_removal_during_the_walk(bench: Bench) -> None:
 
 def test_the_walk_waits_while_the_disk_is_failed(bench: Bench) -> None:
     bench.trees.rebuild(1)
-    bench.node.fence.put_up(Cause.DISK_FAILED, "the disk is full")
+    bench.node.read_only_mode.enter(Cause.DISK_FAILED, "the disk is full")
     bench.run(5_000)
     assert not bench.trees.ready(0, 1), "no tree is ready on a fenced node"
     assert bench.trees.report()["ready"] == 0
-    bench.node.fence.lift(Cause.DISK_FAILED)
+    bench.node.read_only_mode.lift(Cause.DISK_FAILED)
     assert bench.trees.ready(0, 1) and not bench.trees.ready(1, 1)
     bench.run(2_000)
     assert bench.exact()

@@ -356,8 +356,8 @@ def joint_put(strict: bool, dead: tuple[int, ...]) -> int:
     """The verdict of a put in READ_OLD of {1, 2, 3} to {4, 1, 2}, of five nodes of which some are dead."""
     placed = JointPlacements(chain((1, 2, 3, 5), (4, 1, 2, 5))[1]).of(0, 3)
     assert placed.sides == ((1, 2, 3), (4, 1, 2)) and placed.fallbacks == (5,)
-    asked = {home: home for home in placed.homes if home not in dead or strict}
-    gone = [home for home in placed.homes if home in dead]
+    asked = {home: home for home in placed.write_replicas if home not in dead or strict}
+    gone = [home for home in placed.write_replicas if home in dead]
     if gone and not strict:
         asked[5] = gone[-1]
     tally = JointPutTally((2, 2), placed.sides, asked)
@@ -369,7 +369,9 @@ def joint_put_of_four(dead: tuple[int, ...]) -> int:
     """The same of four nodes, all of which are homes; those that are dead are known to be."""
     placed = JointPlacements(chain((1, 2, 3), (4, 1, 2))[1]).of(0, 3)
     assert placed.fallbacks == ()
-    tally = JointPutTally((2, 2), placed.sides, {home: home for home in placed.homes if home not in dead}, dead)
+    tally = JointPutTally(
+        (2, 2), placed.sides, {home: home for home in placed.write_replicas if home not in dead}, dead
+    )
     if not tally.possible():
         return FAIL
     return max(tally.on_acknowledged(node) for node in list(tally.awaited))

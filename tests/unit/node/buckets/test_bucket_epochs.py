@@ -91,13 +91,13 @@ def test_nothing_returns_from_a_node_that_was_away_or_from_hints(conflicts: str)
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 @pytest.mark.parametrize("delay_ms", (0, 3, 6))
-def test_requests_during_a_swap_see_one_bucket_generation_and_no_read_fails(conflicts: str, delay_ms: int) -> None:
+def test_requests_during_a_swap_see_one_bucket_epoch_and_no_read_fails(conflicts: str, delay_ms: int) -> None:
     cluster = of_kind(conflicts, 4)
     fill(cluster, b"b", b"old")
     staged = done(step(cluster, "stage"))["staged"]
     fill(cluster, stored_bucket(b"b", staged), b"new")
     replies: list[Any] = []
-    cluster.nodes[1].change_bucket_generation(b"b", "swap", staged, replies.append)
+    cluster.nodes[1].change_bucket_epoch(b"b", "swap", staged, replies.append)
     cluster.world.run(delay_ms)
     assert set(values(cluster, node=4)) <= {b"old", b"new"} and len(values(cluster, node=3)) == len(KEYS)
     cluster.run_until(lambda: bool(replies), "the swap is decided")
@@ -138,13 +138,13 @@ def test_deleting_all_buckets_takes_one_entry_and_deleting_one_leaves_the_others
         assert sizes(cluster) == [(b"default", len(KEYS)), (longest, len(KEYS))], round_
         delete(cluster, ALL_BUCKETS)
         assert (sizes(cluster), values(cluster, longest), values(cluster, b"default")) == ([], [], [])
-    assert not cluster.nodes[1].view.bucket_generations.buckets
+    assert not cluster.nodes[1].view.bucket_epochs.buckets
 
 
-def test_a_conditional_delete_spares_a_newer_bucket_generation() -> None:
+def test_a_conditional_delete_spares_a_newer_bucket_epoch() -> None:
     cluster = MembershipCluster()
     node = cluster.nodes[1]
-    seen = node.bucket_generation(b"b")
+    seen = node.bucket_epoch(b"b")
     done(cluster.call(lambda reply: node.delete_buckets([b"b"], reply, seen)))
     fill(cluster, b"b", b"v")
     assert cluster.call(lambda reply: node.delete_buckets([b"b"], reply, seen)).kind == "caller"
@@ -166,7 +166,7 @@ def test_a_context_from_before_replaces_nothing_and_meets_no_condition() -> None
 
 
 @pytest.mark.parametrize("bucket", [b"b", ALL_BUCKETS])
-def test_a_cursor_does_not_continue_in_another_bucket_generation(bucket: bytes) -> None:
+def test_a_cursor_does_not_continue_in_another_bucket_epoch(bucket: bytes) -> None:
     cluster = MembershipCluster()
     fill(cluster, b"b", b"old")
     for value in (b"1", b"2"):
@@ -175,7 +175,7 @@ def test_a_cursor_does_not_continue_in_another_bucket_generation(bucket: bytes) 
         assert cluster.call(partial(cluster.nodes[1].keys, KeysRequest(bucket, cursor=cursor))).kind == "caller"
 
 
-def test_the_previous_bucket_generation_follows_new_members_and_properties() -> None:
+def test_the_previous_bucket_epoch_follows_new_members_and_properties() -> None:
     cluster = MembershipCluster()
     load(cluster, b"1")
     load(cluster, b"2")

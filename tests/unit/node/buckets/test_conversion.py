@@ -19,7 +19,7 @@ from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.restore.merged_records import merged_records
-from quorate.node.store import Admin, LifetimeRequest, MembershipChange, RestoredRecord
+from quorate.node.store import Admin, ExpiryRequest, MembershipChange, RestoredRecord
 from tests.unit.cluster_client import session_of
 from tests.unit.conversion_cluster import ConversionCluster, add, beside_a_plan, started
 from tests.unit.resp_session import command
@@ -66,7 +66,7 @@ def test_a_backup_keeps_a_hinted_write_beside_a_record_that_still_has_its_ballot
     assert isinstance(cluster.put(fallbacks[0], b"k", changes=add(100)), PutResult)
     hints = cluster.nodes[fallbacks[0]].storage.hints
     bodies = [body for body in cluster.bodies(b"k") if body]
-    bodies += [unpack_hint(*pair).body for member in hints.by_home for pair in hints.page(member, b"", 9)]
+    bodies += [unpack_hint(*pair).body for member in hints.by_replica for pair in hints.page(member, b"", 9)]
     [(_, body)] = merged_records([[(b"k", body)] for body in bodies], is_register=lambda key: False)
     target = started()
     assert isinstance(target.call(lambda reply: target.nodes[1].restore([(b"b", b"k", body)], reply)), Admin)
@@ -451,10 +451,10 @@ def test_the_first_attempt_of_a_deleted_write_does_not_return(conflicts: str) ->
     for node in cluster.nodes.values():
         node.handoff.wake = lambda home: None  # type: ignore[method-assign]
     cluster.heal(introduced=True)
-    cluster.nodes[3].coordinator.filling.held_back[-1] = True  # Its walk comes last.
+    cluster.nodes[3].coordinator.bootstrap.held_back[-1] = True  # Its walk comes last.
     cluster.begin_change(1, conflicts)
     cluster.world.run(300)
-    cluster.nodes[3].coordinator.filling.held_back.clear()
+    cluster.nodes[3].coordinator.bootstrap.held_back.clear()
     cluster.until_steady()
     assert (cluster.mode(1), cluster.values(1, b"k")) == (conflicts, [b"kept"])
 
@@ -468,18 +468,18 @@ def test_a_sibling_whose_lifetime_was_removed_elsewhere_is_not_dropped_as_expire
     cluster.world.run(10)
     cluster.isolate(1)
     cluster.world.run(10)
-    cluster.call(lambda reply: cluster.nodes[2].change_lifetime(LifetimeRequest(b"b", b"k"), reply))
+    cluster.call(lambda reply: cluster.nodes[2].change_expiry(ExpiryRequest(b"b", b"k"), reply))
     cluster.world.run(1_000)
     assert cluster.shown(2, b"k") == b"later"
     for node in cluster.nodes.values():
         node.handoff.wake = lambda home: None  # type: ignore[method-assign]
     cluster.heal(introduced=True)
     for number in (2, 3):
-        cluster.nodes[number].coordinator.filling.held_back[-1] = True  # Their walks come last.
+        cluster.nodes[number].coordinator.bootstrap.held_back[-1] = True  # Their walks come last.
     cluster.begin_change(1, "lww")
     cluster.world.run(300)
     for number in (2, 3):
-        cluster.nodes[number].coordinator.filling.held_back.clear()
+        cluster.nodes[number].coordinator.bootstrap.held_back.clear()
     cluster.until_steady()
     assert (cluster.mode(1), cluster.values(1, b"k")) == ("lww", [b"later"])
 
@@ -574,7 +574,7 @@ def test_a_disk_from_before_the_change_does_not_bring_back_a_lost_proposal(
     cluster.set_back(first, disk, machine_restarts=True)
     cluster.come_back(first)
     cluster.run_until(lambda: cluster.nodes[first].view.version >= cluster.nodes[second].view.version, "it catches up")
-    cluster.run_until(lambda: not cluster.nodes[first].filling.partitions, "it is filled")
+    cluster.run_until(lambda: not cluster.nodes[first].bootstrap.partitions, "it is filled")
     cluster.world.run(500)
     assert cluster.values(first, b"k", r=3) == ([b"5"] if rewritten else [])
     assert cluster.values(first, b"other", r=3) == [b"v"]

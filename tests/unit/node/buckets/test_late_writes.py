@@ -34,7 +34,7 @@ def reunite(cluster: MembershipCluster) -> None:
     stores = [node.storage for node in cluster.nodes.values()]
     cluster.run_until(lambda: not any(store.lone_spans.exist for store in stores), "the late writes are copied")
     cluster.run_until(lambda: cluster.steady() and not cluster.hints(), "the hints are delivered", step_ms=100)
-    cluster.run_until(lambda: not any(node.filling.owing for node in cluster.nodes.values()), "all replicas count")
+    cluster.run_until(lambda: not any(node.bootstrap.owing for node in cluster.nodes.values()), "all replicas count")
 
 
 def add(cluster: MembershipCluster, members: list[str], **more: Any) -> None:
@@ -67,13 +67,13 @@ def test_a_change_is_refused_while_the_members_that_are_away_could_acknowledge_a
     done(step(cluster, "swap", done(step(cluster, "stage"))["staged"]))
     separate(cluster, *away)
     for words in (("KV.SWAP", "ROLLBACK", "b"), ("KV.DROP", "b")):
-        before = node.bucket_generation(b"b")
+        before = node.bucket_epoch(b"b")
         call(cluster, *words)
-        assert (node.bucket_generation(b"b") == before) == is_refused
+        assert (node.bucket_epoch(b"b") == before) == is_refused
         if is_refused:
             assert isinstance(cluster.call(partial(node.delete_buckets, [ALL_BUCKETS])), Failure)
             call(cluster, *words, "FORCE")
-            assert node.bucket_generation(b"b") != before
+            assert node.bucket_epoch(b"b") != before
 
 
 @pytest.mark.sample(2)

@@ -20,7 +20,7 @@ def cluster_of(kept: int = 0, **more: Any) -> MembershipCluster:
 
 
 def entries(cluster: MembershipCluster, node: int = 1) -> set[bytes]:
-    return set(cluster.nodes[node].view.bucket_generations.buckets)
+    return set(cluster.nodes[node].view.bucket_epochs.buckets)
 
 
 def found(cluster: MembershipCluster, bucket: bytes, node: int = 2) -> list[bytes]:
@@ -30,7 +30,7 @@ def found(cluster: MembershipCluster, bucket: bytes, node: int = 2) -> list[byte
 
 
 def until_closed(cluster: MembershipCluster) -> None:
-    cluster.run_until(lambda: bool(cluster.nodes[2].view.bucket_generations.closed), "it is closed", step_ms=0.5)
+    cluster.run_until(lambda: bool(cluster.nodes[2].view.bucket_epochs.closed), "it is closed", step_ms=0.5)
 
 
 def test_only_old_entries_of_empty_buckets_are_freed() -> None:
@@ -101,6 +101,6 @@ def test_nothing_returns_from_a_snapshot_of_before_the_delete() -> None:
     cluster.kill(3)
     cluster.set_back(3, snapshot, machine_restarts=False)
     cluster.come_back(3)
-    filling = cluster.nodes[3].filling
-    cluster.run_until(lambda: cluster.steady() and not filling.partitions, "it has caught up", step_ms=100)
+    bootstrap = cluster.nodes[3].bootstrap
+    cluster.run_until(lambda: cluster.steady() and not bootstrap.partitions, "it has caught up", step_ms=100)
     assert (found(cluster, b"b", 3), found(cluster, b"other", 3), stored(cluster)) == ([], [b"old"], 3)

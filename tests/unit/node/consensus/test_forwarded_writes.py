@@ -16,7 +16,7 @@ from quorate.node.consensus.completions import RECEIPTS_BYTES_MAX
 from quorate.node.consensus.registers import decode_register
 from quorate.node.crdt.changes import ADD, ADDED, ASSIGN, EXCHANGE, IF_ABSENT, Change
 from quorate.node.crdt.elements import COUNTER, SET
-from quorate.node.store import LifetimeRequest
+from quorate.node.store import ExpiryRequest
 from tests.unit.small_cluster import SmallCluster
 
 INCREMENT = PutRequest(b"b", b"k", changes=(Change(ADD, COUNTER, 1),))
@@ -93,8 +93,8 @@ def test_a_repeat_does_not_see_its_own_first_attempt(request_: PutRequest, outco
 def test_a_change_of_the_lifetime_reports_the_previous_one(after_ms: int, strings_only: bool) -> None:
     scene = Scene()
     scene.cluster.put(scene.proposer, b"k", b"value", ttl_ms=60_000)
-    request = LifetimeRequest(b"b", b"k", 0, strings_only=strings_only)
-    scene.cluster.nodes[scene.origin].change_lifetime(request, scene.replies.append)
+    request = ExpiryRequest(b"b", b"k", 0, strings_only=strings_only)
+    scene.cluster.nodes[scene.origin].change_expiry(request, scene.replies.append)
     scene.fail("kill", after_ms)
     (before,) = scene.replies[0].siblings
     assert before.expiry_ms > 0

@@ -15,7 +15,7 @@ from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.store import Admin, KeysRequest, MembershipChange
-from tests.unit.filling_cluster import set_bucket
+from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.register_cluster import cut_off, lose
 
@@ -232,7 +232,7 @@ def test_a_wiped_copy_does_not_wait_for_the_deciding_region() -> None:
     cluster.wipe(US[0])
     cluster.join(US[0])
     node = cluster.nodes[US[0]]
-    cluster.run_until(lambda: node.view.serves and not node.coordinator.filling.partitions, "filled", step_ms=500)
+    cluster.run_until(lambda: node.view.serves and not node.coordinator.bootstrap.partitions, "filled", step_ms=500)
     assert US[0] in holders(cluster)
 
 

@@ -135,7 +135,7 @@ def test_a_repeated_write_is_unknown_if_too_much_was_written_since() -> None:
     assert put(cluster, 1, b"8", context=latest, condition=IF_UNCHANGED, operation=3000, repeated=True).done
 
 
-def test_changes_of_cells_are_exact() -> None:
+def test_changes_of_elements_are_exact() -> None:
     cluster = a_cluster()
     increment = Change(ADD, COUNTER, 1)
     assert [put(cluster, node, changes=(increment,)).outcomes for node in (1, 2, 3)] == [(1,), (2,), (3,)]

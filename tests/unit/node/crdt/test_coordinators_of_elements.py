@@ -8,7 +8,7 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.requests import PutRequest
-from tests.unit.cell_changes import add, assert_equal_copies, held, increment_through
+from tests.unit.element_changes import add, assert_equal_copies, held, increment_through
 from tests.unit.small_cluster import SmallCluster
 
 

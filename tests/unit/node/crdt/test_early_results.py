@@ -1,10 +1,10 @@
-"""A replica that has forwarded a write of cells replies to its client as soon as it has stored the record."""
+"""A replica that has forwarded a write of elements replies to its client as soon as it has stored the record."""
 
 from __future__ import annotations
 
 import pytest
 
-from quorate.dynamo.quorum.messages import Contested, ForwardReply
+from quorate.dynamo.quorum.messages import Conflict, ForwardReply
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import encode_record
 from quorate.dynamo.versions.write_rules import Rules
@@ -62,8 +62,8 @@ def hide_a_write(cluster: SmallCluster, first: int, holder: int) -> None:
     key = node.pages(b"b", b"k").key
     found = node.storage.records.previous(key)
     changes = (Change(ASSIGN, b"hhidden", b"missed"),)
-    write, marker = node.storage.new_versions.change_cells(found, [tuple(changes)], Rules(), (PageSet(), 0), -1)
-    write.cells.apply(changes)
+    write, marker = node.storage.new_versions.change_elements(found, [tuple(changes)], Rules(), (PageSet(), 0), -1)
+    write.elements.apply(changes)
     node.storage.records.queue(key, encode_record(write.result()), marker, found[2])
     cluster.world.run(1)
     assert cluster.bodies(b"k")[holder - 1] != cluster.bodies(b"k")[first - 1]
@@ -86,4 +86,4 @@ def test_no_second_round_follows_a_result_that_the_client_may_have(is_heard: boo
     if not is_heard:
         cluster.kill(second)
     cluster.world.run(200)
-    assert count(cluster, Contested) and not cluster.counter("cell_writes_in_two_rounds")
+    assert count(cluster, Conflict) and not cluster.counter("cell_writes_in_two_rounds")

@@ -9,10 +9,10 @@ import pytest
 
 from quorate.base.errors import CallerError, PeerError, WrongType
 from quorate.base.failure import Failure
-from quorate.base.limits import CELLS_BYTES_MAX, CELLS_MAX
+from quorate.base.limits import ELEMENTS_BYTES_MAX, ELEMENTS_MAX
 from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
-from quorate.dynamo.versions.record import Cell, Record, encode_record, record_of_peer
+from quorate.dynamo.versions.record import Element, Record, encode_record, record_of_peer
 from quorate.node.crdt.changes import (
     ADD,
     ADDED,
@@ -27,8 +27,8 @@ from quorate.node.crdt.changes import (
     Change,
 )
 from quorate.node.crdt.elements import EXPIRY, HASH, SET, SORTED_SET, score_in, score_of
-from quorate.node.crdt.writes import CellWrite
-from tests.unit.cell_changes import TIMEOUT_MS, add, assert_equal_copies, change, field, held, increment, remove
+from quorate.node.crdt.writes import ElementWrite
+from tests.unit.element_changes import TIMEOUT_MS, add, assert_equal_copies, change, field, held, increment, remove
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -227,7 +227,7 @@ def test_a_large_unpaged_set_is_decoded_once() -> None:
     assert isinstance(first, GetResult) and first.collection is not None
     again = cluster.get(1, b"k")
     assert isinstance(again, GetResult) and again.collection is not None
-    assert again.collection.cells[500] is first.collection.cells[500]
+    assert again.collection.elements[500] is first.collection.elements[500]
     assert change(cluster, 2, remove(b"7")) == [1]
     assert sorted(held(cluster)) == sorted(set(members) - {b"7"})
 
@@ -267,11 +267,14 @@ def test_one_of_two_writers_is_told_that_it_did_it(
 @pytest.mark.extended
 def test_an_unpaged_collection_has_a_limit_and_shrinks_above_it() -> None:
     cluster = SmallCluster(size=1, options=NodeOptions(page_fanout=0))
-    value = bytes(CELLS_BYTES_MAX // 8)
+    value = bytes(ELEMENTS_BYTES_MAX // 8)
     fields = [field(b"%d" % number, value) for number in range(8)]
     assert change(cluster, 1, *fields[:7]) == [ADDED] * 7
     refused = change(cluster, 1, fields[7])
-    assert isinstance(refused, Failure) and f"at most {CELLS_MAX} members or {CELLS_BYTES_MAX} bytes" in refused.message
+    assert (
+        isinstance(refused, Failure)
+        and f"at most {ELEMENTS_MAX} members or {ELEMENTS_BYTES_MAX} bytes" in refused.message
+    )
     assert change(cluster, 1, field(b"7", value[1_000:])) == [ADDED]
     assert isinstance(change(cluster, 1, field(b"8", value[:1_000])), Failure)
     assert change(cluster, 1, Change(REMOVE, HASH + b"0")) == [1]
@@ -281,10 +284,10 @@ def test_an_unpaged_collection_has_a_limit_and_shrinks_above_it() -> None:
 @pytest.mark.slow
 def test_many_small_writes_of_one_event_reach_the_limit() -> None:
     """Members are counted when the room that was found runs out, not with each write."""
-    write = CellWrite(None, actor=1 << 48, time=1, now_ms=1)
-    for begin in range(0, CELLS_MAX, 20_000):
+    write = ElementWrite(None, actor=1 << 48, time=1, now_ms=1)
+    for begin in range(0, ELEMENTS_MAX, 20_000):
         write.apply(tuple([add(b"%d" % number) for number in range(begin, begin + 20_000)]))
-    with pytest.raises(CallerError, match=f"this one would have {CELLS_MAX + 1} and"):
+    with pytest.raises(CallerError, match=f"this one would have {ELEMENTS_MAX + 1} and"):
         write.apply((add(b"one more"),))
     assert write.apply((add(b"0"),)) == [UNCHANGED]
     assert write.apply((remove(b"0"), add(b"one more"))) == [1, ADDED]
@@ -293,7 +296,7 @@ def test_many_small_writes_of_one_event_reach_the_limit() -> None:
 
 
 def test_a_write_may_change_the_type_for_those_after_it() -> None:
-    write = CellWrite(None, actor=1 << 48, time=1, now_ms=1)
+    write = ElementWrite(None, actor=1 << 48, time=1, now_ms=1)
     write.apply((add(b"a"), add(b"b")))
     with pytest.raises(WrongType):
         write.apply((field(b"a", b""),))
@@ -324,8 +327,8 @@ A, B = 1 << 48, 2 << 48
         ([(b"sa", 3 << 48, 1)], False),
     ],
 )
-def test_a_record_of_a_peer_has_its_cells_in_order(places: list[tuple[bytes, int, int]], valid: bool) -> None:
-    record = Record({A: 2, B: 1}, [], tuple([Cell(name, actor, counter, 1) for name, actor, counter in places]))
+def test_a_record_of_a_peer_has_its_elements_in_order(places: list[tuple[bytes, int, int]], valid: bool) -> None:
+    record = Record({A: 2, B: 1}, [], tuple([Element(name, actor, counter, 1) for name, actor, counter in places]))
     if valid:
         assert record_of_peer(encode_record(record)) == record
     else:

@@ -1,4 +1,4 @@
-"""Ways in which cells could be lost or doubled, each as it once happened or might: no acknowledged write may be."""
+"""Ways in which elements could be lost or doubled, each as it once happened or might: no acknowledged write may be."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.crdt.changes import ADD, ASSIGN, CLEAR, IF_GREATER, Change
 from quorate.node.crdt.elements import EXPIRY, SET, SORTED_SET, score_of
-from tests.unit.cell_changes import (
+from tests.unit.element_changes import (
     TIMEOUT_MS,
     add,
     assert_equal_copies,
@@ -90,7 +90,7 @@ def test_a_busy_counter_stays_small() -> None:
     assert not [result for result in results if isinstance(result, Failure)]
     assert held(cluster) == b"150"
     assert len(stored(cluster).clock) == 3
-    assert len(stored(cluster).cells) <= 6
+    assert len(stored(cluster).elements) <= 6
 
 
 def test_a_sum_that_peers_could_not_read_is_refused() -> None:

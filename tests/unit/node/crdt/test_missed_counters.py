@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.messages import Contested
+from quorate.dynamo.quorum.messages import Conflict
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.dynamo.versions.record import decode_record
@@ -39,8 +39,8 @@ def missed(conflicts: Conflicts = "siblings", size: int = 5, **more: Any) -> tup
 
 def most_marks(cluster: MembershipCluster) -> int:
     """In a record or in a reply."""
-    told = [len(one.others.marks) for _, _, one in cluster.sent if isinstance(one, Contested)]
-    return max(told + [len(marks_in(decode_record(body).cells)) for body in cluster.bodies(b"k") if body])
+    told = [len(one.others.marks) for _, _, one in cluster.sent if isinstance(one, Conflict)]
+    return max(told + [len(marks_in(decode_record(body).elements)) for body in cluster.bodies(b"k") if body])
 
 
 def settle(cluster: MembershipCluster) -> None:
@@ -111,7 +111,7 @@ def test_the_different_trees_of_two_replicas_both_become_marks():
         count(cluster, node, range(SIZE, SIZE + 20), 5)
     forget(cluster, third)
     assert isinstance(coordinated(cluster, third, replace(DELETE, w=3)), PutResult)
-    assert len(mark_trees.trees_in(decode_record(cluster.bodies(b"k")[third - 1]).cells)) == 2
+    assert len(mark_trees.trees_in(decode_record(cluster.bodies(b"k")[third - 1]).elements)) == 2
     assert (do(cluster, first, "EXISTS"), most_marks(cluster)) == (0, 0)
 
 
@@ -139,19 +139,19 @@ def test_without_the_pages_the_outcome_is_unknown_and_only_a_new_write_resets(as
 
 def test_a_fallback_resets_the_counters_that_another_fallback_holds():
     cluster = cluster_of("siblings", 5, fanout=4)
-    homes, (one, other) = cluster.preference_list(b"k")
-    part(cluster, homes[0])
-    count(cluster, homes[0], range(20), 5)
+    write_replicas, (one, other) = cluster.preference_list(b"k")
+    part(cluster, write_replicas[0])
+    count(cluster, write_replicas[0], range(20), 5)
     cluster.heal()
-    for home in homes:
+    for home in write_replicas:
         cluster.cut(home, one)
         cluster.cut(home, other)
     cluster.world.run(5_000)
     assert isinstance(cluster.put(other, b"k", b"text"), PutResult)
-    assert any(message.held for _, _, message in cluster.sent if isinstance(message, Contested))
+    assert any(message.held for _, _, message in cluster.sent if isinstance(message, Conflict))
     settle(cluster)
     assert (do(cluster, one, "GET"), most_marks(cluster)) == (b"text", 0)
-    assert len(decode_record(cluster.bodies(b"k")[homes[0] - 1]).cells) == 1
+    assert len(decode_record(cluster.bodies(b"k")[write_replicas[0] - 1]).elements) == 1
 
 
 @pytest.mark.sources

@@ -12,20 +12,20 @@ from quorate.node.crdt.changes import ASSIGN, RAISE, Change
 from quorate.node.crdt.elements import HYPERLOGLOG, SET
 from quorate.node.crdt.hyperloglog import registers_of
 from quorate.node.crdt.missed_writes import FirstEvent, replies_of
-from quorate.node.crdt.writes import CellWrite
+from quorate.node.crdt.writes import ElementWrite
 
 RULES = Rules()
 CHANGES = [Change(ASSIGN, SET + b"a"), Change(RAISE, HYPERLOGLOG, registers_of([b"a"]))]
 
 
 def event(member: int, now_ms: int, change: Change, known: Record | None = None) -> FirstEvent:
-    write = CellWrite(known, member << 48, now_ms << LOGICAL_BITS, now_ms, RULES)
+    write = ElementWrite(known, member << 48, now_ms << LOGICAL_BITS, now_ms, RULES)
     replies = replies_of(write, [(change,)])
     return FirstEvent(write, known or Record({}, []), write.result(), replies)
 
 
 def keeps_its_reply(own: FirstEvent, other: FirstEvent, change: Change) -> bool:
-    second = CellWrite(sync(own.sent, other.sent), own.dot[0], 9_005 << LOGICAL_BITS, 1_005, RULES)
+    second = ElementWrite(sync(own.sent, other.sent), own.dot[0], 9_005 << LOGICAL_BITS, 1_005, RULES)
     return own.complete(second, [(change,)], [other.sent], RULES) == own.replies
 
 

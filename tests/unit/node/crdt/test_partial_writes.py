@@ -7,7 +7,7 @@ from quorate.dynamo.quorum.messages import Write
 from quorate.node.crdt.changes import ASSIGN, Change
 from quorate.node.crdt.elements import HASH
 from quorate.node.crdt.messages import PartialWrite
-from tests.unit.cell_changes import add, assert_equal_copies, change, held
+from tests.unit.element_changes import add, assert_equal_copies, change, held
 from tests.unit.small_cluster import SmallCluster
 
 MEMBERS = 500

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorate.dynamo.quorum.messages import ReadReply, Write
-from quorate.node.leases.messages import TurnAsk
+from quorate.node.leases.messages import LeaseAsk
 from quorate.node.messages import Message
 from quorate.node.regions.messages import FarWrite
 from tests.unit.redis_cluster import AP, EU, US, Regions, TaggedCluster, hold_back, is_refused, on_key, reply_of, send
@@ -123,7 +123,7 @@ def test_without_increments_a_getset_stays_in_its_region() -> None:
         client = send(cluster, AP[0], on_key("GETSET @ new"))
         cluster.world.run(30)
         assert client.replies() == [old]
-        asks = [(target, message.id) for _, target, message in cluster.sent if isinstance(message, TurnAsk)]
+        asks = [(target, message.id) for _, target, message in cluster.sent if isinstance(message, LeaseAsk)]
         assert {target for target, _ in asks} <= set(AP) and len({number for _, number in asks}) == 1
         cluster.world.run(1_000)
 

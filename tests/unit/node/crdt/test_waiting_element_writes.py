@@ -10,7 +10,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.crdt.changes import ADD, ADDED, ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.node.crdt.elements import HASH, SET
-from tests.unit.cell_changes import TIMEOUT_MS, add, behind, change, field, held, increment
+from tests.unit.element_changes import TIMEOUT_MS, add, behind, change, field, held, increment
 from tests.unit.small_cluster import SmallCluster
 
 

@@ -7,17 +7,17 @@ from itertools import product
 import pytest
 
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import Cell, Lifetime, Record
+from quorate.dynamo.versions.record_types import Element, Expiry, Record
 from quorate.node.crdt.elements import EXPIRY, LATEST
 from quorate.node.expiry import key_epochs
 
 NOW_MS = 100
 EARLY, LATE = 10 << LOGICAL_BITS, 60 << LOGICAL_BITS
-LIFETIMES = [Lifetime(*one) for one in product((EARLY, LATE), (0, 50, NOW_MS, 150, 200), (False, True), (False, True))]
+LIFETIMES = [Expiry(*one) for one in product((EARLY, LATE), (0, 50, NOW_MS, 150, 200), (False, True), (False, True))]
 
 
 def shown(record: Record) -> list[object]:
-    found = key_epochs.generation_of(record, NOW_MS)
+    found = key_epochs.key_epoch_of(record, NOW_MS)
     return [getattr(found, name) for name in found.__slots__]
 
 
@@ -25,10 +25,12 @@ def shown(record: Record) -> list[object]:
 @pytest.mark.sources
 @pytest.mark.parametrize("names", [(LATEST, EXPIRY), (LATEST, LATEST), (EXPIRY, EXPIRY), (LATEST,)])
 def test_an_undisputed_claim_is_what_the_rules_decide(names: tuple[bytes, ...], monkeypatch: pytest.MonkeyPatch):
-    values = (Cell(b"ha", 1, 1, EARLY, b"1"), Cell(b"hb", 1, 2, LATE, b"2"))
+    values = (Element(b"ha", 1, 1, EARLY, b"1"), Element(b"hb", 1, 2, LATE, b"2"))
     records = []
     for claims in product(LIFETIMES, repeat=len(names)):
-        heads = [Cell(name, actor, 3, LATE, claim) for actor, name, claim in zip((1, 2), names, claims, strict=False)]
+        heads = [
+            Element(name, actor, 3, LATE, claim) for actor, name, claim in zip((1, 2), names, claims, strict=False)
+        ]
         records.append(Record({1: 3, 2: 3}, [], (*heads, *values)))
     short = list(map(shown, records))
     monkeypatch.setattr(key_epochs, "_undisputed", lambda heads: None)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import Taker
+from quorate.dynamo.quorum.requests import OriginNode
 from quorate.node.leases.takes import Receipt, Span
 from quorate.storage.documents import opened
 from tests.unit.small_cluster import SmallCluster
 
 KEY = b"\x00\x01\x01bk"
 RECEIPTS = [
-    Receipt((Span(b"sjob", 7, 2, 3),), Taker(2, 9, 1), 4),
+    Receipt((Span(b"sjob", 7, 2, 3),), OriginNode(2, 9, 1), 4),
     Receipt((Span(b"sjob", 8, 0, 5, 1, 2.5, (1, 6), False),), is_vague=True),
 ]
 ROW = Space.META, b"receipts \x00\x00\x00\x00\x00\x00\x00\x01"

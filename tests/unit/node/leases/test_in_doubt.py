@@ -17,7 +17,7 @@ from quorate.node.crdt.changes import REMOVE_SEEN
 from quorate.node.crdt.messages import PartialWrite
 from quorate.node.expiry.key_epochs import holds_values
 from quorate.node.leases import completion_store
-from quorate.node.leases.messages import ReceiptsWrite, TakeNoticeReply, TurnReply
+from quorate.node.leases.messages import LeaseReply, ReceiptsWrite, TakeNoticeReply
 from quorate.node.leases.takes import RECEIPTS_KEPT_MS
 from quorate.node.regions.messages import FarWrite
 from quorate_testing.sim.mutants.registry import planted
@@ -280,7 +280,7 @@ def test_a_take_is_not_settled_by_replicas_that_have_yet_to_get_its_data() -> No
     client = send(cluster, cluster.second, on_key("GETDEL @"))
     cluster.world.run(900)
     end()
-    revealing = (Write, HintedWrite, ReadReply, TurnReply)
+    revealing = (Write, HintedWrite, ReadReply, LeaseReply)
     drop(cluster, lambda sender, _, message: sender == cluster.second and isinstance(message, revealing))
     cluster.heal()
     cluster.world.run(1_000)
@@ -323,7 +323,7 @@ def test_a_getdel_does_not_share_its_write_with_an_earlier_edit(edit: str, wante
     cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
     disagree(cluster)
     let_go = busy(cluster)
-    editor, taker = [send(cluster, cluster.first, on_key(line)) for line in (edit, "GETDEL @")]
+    editor, origin_node = [send(cluster, cluster.first, on_key(line)) for line in (edit, "GETDEL @")]
     cluster.world.run(10)
     let_go()
     late = []
@@ -340,7 +340,7 @@ def test_a_getdel_does_not_share_its_write_with_an_earlier_edit(edit: str, wante
     end()
     for sent in late:
         cluster.transmit(*sent)
-    assert (rival, reply_of(cluster, taker)) == (wanted, None) and isinstance(reply_of(cluster, editor), int)
+    assert (rival, reply_of(cluster, origin_node)) == (wanted, None) and isinstance(reply_of(cluster, editor), int)
 
 
 def test_a_getdel_beside_a_late_removal_does_not_take_credit_for_its_value() -> None:

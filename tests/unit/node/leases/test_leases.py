@@ -8,9 +8,9 @@ import pytest
 
 from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.expiry.messages import ForwardLifetime
-from quorate.node.leases.lease_table import HOLD_MS, KEPT_MS, LIFETIME, MOVE, NEXT_MS, WRITE, Grant, TurnTable
-from quorate.node.leases.messages import TurnAsk
+from quorate.node.expiry.messages import ForwardExpiry
+from quorate.node.leases.lease_table import HOLD_MS, KEPT_MS, LIFETIME, MOVE, NEXT_MS, WRITE, Grant, LeaseTable
+from quorate.node.leases.messages import LeaseAsk
 from quorate.node.store import MembershipChange
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import TaggedCluster, disagree, hold_back, race, send
@@ -148,7 +148,7 @@ def test_a_write_never_has_a_later_time_than_its_turn_has_announced(cluster: Tag
     cluster.world.run(1)
     cluster.ports[cluster.first].skew_ms += 2 * HOLD_MS
     cluster.world.run(50)
-    limits = [message.until for _, _, message in cluster.sent if isinstance(message, TurnAsk)]
+    limits = [message.until for _, _, message in cluster.sent if isinstance(message, LeaseAsk)]
     assert session.replies() == [1]
     assert limits[0] < cluster.get(cluster.first, b"{k}").siblings[0].time <= limits[-1]
 
@@ -199,7 +199,7 @@ def test_a_move_carries_each_acknowledged_lifetime(
 
 
 @pytest.mark.parametrize("creation", ["HSET b:{k} f v", "INCR b:{k}"])
-def test_a_move_waits_for_the_lifetime_that_another_coordinator_gives_to_cells(
+def test_a_move_waits_for_the_lifetime_that_another_coordinator_gives_to_elements(
     cluster: TaggedCluster, creation: str
 ) -> None:
     cluster.call(cluster.first, f"{creation}; EXPIRE b:{{k}} 500; wait 10")
@@ -270,7 +270,7 @@ def test_another_region_changes_lifetimes_while_a_replica_is_down() -> None:
     assert [cluster.call(2, line) for line in lines] == [b"a", 100, 1, 0, 1, 50]
     assert str(cluster.call(2, "GETEX b:{k}h EX 100")).startswith("WRONGTYPE")
     assert (cluster.call(2, "GETEX b:{k} PXAT 1"), cluster.call(2, "GET b:{k}")) == (b"a", None)
-    assert any(isinstance(message, ForwardLifetime) for _, _, message in cluster.sent)
+    assert any(isinstance(message, ForwardExpiry) for _, _, message in cluster.sent)
 
 
 def test_a_forwarded_lifetime_without_an_answer_is_unknown() -> None:
@@ -289,7 +289,7 @@ def test_changes_of_a_lifetime_do_not_starve_a_move(cluster: TaggedCluster) -> N
 
 
 def test_a_replica_grants_rivals_one_after_the_other_and_the_oldest_first() -> None:
-    table = TurnTable()
+    table = LeaseTable()
 
     def grants(member: int, number: int, kind: int, since_ms: int, now_ms: int) -> bool:
         return table.grants(Grant(member, number, b"k", kind, since_ms, until=number), HOLD_MS, now_ms)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from quorate.dynamo.quorum.messages import Write
-from quorate.node.leases.messages import TurnAsk
+from quorate.node.leases.messages import LeaseAsk
 from quorate.node.messages import Message
 from quorate.node.regions.messages import FarWrite
 from tests.unit.redis_cluster import AP, EU, US, Regions, TaggedCluster, hold_back, is_refused, on_key, send
@@ -141,7 +141,7 @@ def test_one_region_asks_for_one_turn() -> None:
     cluster.call(cluster.first, on_key("SET @ a; wait 10; PING"))
     cluster.sent.clear()
     assert cluster.call(cluster.first, on_key("GETDEL @")) == b"a"
-    assert len({message.id for _, _, message in cluster.sent if isinstance(message, TurnAsk)}) == 1
+    assert len({message.id for _, _, message in cluster.sent if isinstance(message, LeaseAsk)}) == 1
 
 
 @pytest.mark.slow
@@ -171,13 +171,15 @@ class LaggingRegions(Regions):
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("before", "after"), [("", "leave eu"), ("regions=eu,us", "regions=us,ap")])
 @pytest.mark.parametrize("taker", [EU[0], AP[0]])
-def test_the_next_first_region_learns_of_all_takes_before_it_takes_over(before: str, after: str, taker: int) -> None:
+def test_the_next_first_region_learns_of_all_takes_before_it_takes_over(
+    before: str, after: str, origin_node: int
+) -> None:
     cluster = LaggingRegions(*before.split())
     cluster.until_steady()
     cluster.call(1, on_key("SET @ a; wait 500; PING"))
     cluster.lags = True
-    assert cluster.call(taker, on_key("GETDEL @")) == b"a"
-    if taker in AP:  # One dead node of the next first region must not hold up the plan.
+    assert cluster.call(origin_node, on_key("GETDEL @")) == b"a"
+    if origin_node in AP:  # One dead node of the next first region must not hold up the plan.
         cluster.kill(US[-1])
         cluster.world.run(1_000)
     if after == "leave eu":
@@ -185,7 +187,7 @@ def test_the_next_first_region_learns_of_all_takes_before_it_takes_over(before: 
     else:
         cluster.call(2, f"KV.BUCKET b {after}")
     cluster.run_until(lambda: all(cluster.stage(node) is None for node in US[:-1]), "the plan ends")
-    assert not set(EU) & set(cluster.nodes[2].view.bucket(b"b").placements[0].keepers)
+    assert not set(EU) & set(cluster.nodes[2].view.bucket(b"b").placements[0].all_replicas)
     assert cluster.call(2, on_key("GETDEL @")) is None
 
 
@@ -218,13 +220,13 @@ def test_a_taken_put_does_not_return_beside_increments(conflicts: str, take: str
         cluster.world.run(delay_ms)
         cluster.nodes[cluster.first].storage.records.arrivals.raced.clear()  # Or the increments would wait for the put.
         send(cluster, cluster.first, on_key("INCRBY @ 0"))
-        taker = send(cluster, cluster.first, on_key(take))
+        origin_node = send(cluster, cluster.first, on_key(take))
         cluster.world.run(later_ms)
         send(cluster, cluster.first, on_key("INCR @"))
         cluster.world.run(500)
         del cluster.delay_ms[cluster.second]
         moved, left = [cluster.call(cluster.first, on_key(f"GET {key}")) for key in ("@to", "@")]
-        outcomes.add((int(moved if "@to" in take else taker.replies()[0]) >= 100, int(left or 0)))
+        outcomes.add((int(moved if "@to" in take else origin_node.replies()[0]) >= 100, int(left or 0)))
     assert (True, 1) in outcomes and not any(was_taken and left >= 100 for was_taken, left in outcomes), outcomes
 
 

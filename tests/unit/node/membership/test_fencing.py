@@ -141,7 +141,7 @@ def test_a_disk_that_fails_at_the_ledger_fences_the_node(where: str) -> None:
         done(BROKEN)
     cluster.world.run(20)
     node = cluster.nodes[LAGGARD]
-    assert "EIO" in node.fence.reason
+    assert "EIO" in node.read_only_mode.reason
     assert node.ring().version == 1, "it goes by what it could write down"
     assert said_by(cluster, LAGGARD, WriteReply) == []
     engine.failure, engine.held_syncs = None, None

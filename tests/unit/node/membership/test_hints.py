@@ -40,7 +40,7 @@ def test_hints_for_a_member_that_left_go_to_its_successors() -> None:
     cluster.kill(AWAY)
     for key in KEYS:
         assert isinstance(cluster.put(1, key, b"new", w=3), PutResult)
-    assert sum(by_home.get(AWAY, 0) for by_home in cluster.hints().values()) > 0
+    assert sum(by_replica.get(AWAY, 0) for by_replica in cluster.hints().values()) > 0
     cluster.begin(1, MembershipChange("leave", "n2", stopped=True))
     cluster.until_steady()
     cluster.run_until(lambda: cluster.hints() == {}, "no hint stays for one that is gone")
@@ -140,11 +140,11 @@ def test_a_leaver_keeps_what_its_home_refuses() -> None:
     cluster.until_stage(Stage.READ_NEW)
     cluster.join(AWAY)
     home = cluster.nodes[AWAY]
-    home.fence.put_up(Cause.DISK_FAILED, "a test")
+    home.read_only_mode.enter(Cause.DISK_FAILED, "a test")
     cluster.until_steady()
     cluster.world.run(40_000)
     assert cluster.hints()[LEAVER] == {AWAY: kept} and cluster.ended == []
-    home.fence.lift(Cause.DISK_FAILED)
+    home.read_only_mode.lift(Cause.DISK_FAILED)
     cluster.run_until(lambda: cluster.ended == [LEAVER], "it ends")
     assert LEAVER not in cluster.hints()
 

@@ -180,7 +180,7 @@ def test_who_was_filled_for_one_plan_is_filled_again_for_the_next() -> None:
 
 
 def filled_for(cluster: MembershipCluster, version: int) -> bool:
-    return any(node.ring_service.plan_filling.filled[1] == version for node in cluster.nodes.values())
+    return any(node.ring_service.plan_bootstrap.filled[1] == version for node in cluster.nodes.values())
 
 
 @pytest.mark.extended
@@ -191,7 +191,7 @@ def test_what_was_filled_for_a_plan_that_was_taken_back_counts_for_no_other() ->
     for turn in range(2):
         cluster.begin(1, change)
         version = cluster.ring_now().version
-        news = [number for number in range(1, 6) if cluster.nodes[number].ring_service.plan_filling.total]
+        news = [number for number in range(1, 6) if cluster.nodes[number].ring_service.plan_bootstrap.total]
         assert news
         cluster.run_until(partial(filled_for, cluster, version), "somebody is filled", step_ms=1)
         if turn == 0:

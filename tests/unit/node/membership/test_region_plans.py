@@ -21,7 +21,7 @@ from quorate.node.regions.messages import FarWrite
 from quorate.node.store import MembershipChange
 from quorate.node.tombstones.messages import HoldsAsk
 from tests.property.transition_model import member
-from tests.unit.filling_cluster import set_bucket
+from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
 EU, US, AP = (1, 4, 7), (2, 5, 8), (3, 6, 9)

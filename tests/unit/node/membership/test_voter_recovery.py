@@ -167,7 +167,7 @@ def test_what_it_was_told_is_durable_before_it_serves(where: str) -> None:
     for done in engine.held_syncs:
         done(StorageError("EIO: input/output error"))
     cluster.world.run(2 * PATIENCE_MS)
-    assert not told(cluster) and "EIO" in cluster.nodes[WIPED].fence.reason
+    assert not told(cluster) and "EIO" in cluster.nodes[WIPED].read_only_mode.reason
 
 
 def test_it_votes_again_although_answers_take_longer_than_the_time_between_questions() -> None:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.base.limits import CELLS_BYTES_MAX
+from quorate.base.limits import ELEMENTS_BYTES_MAX
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import HASH
 from tests.unit.outcome_cluster import KEY, OutcomeCluster
 
 NAME_BYTES = 32_000
-FIELDS = [HASH + b"%03d" % number + b"." * NAME_BYTES for number in range(CELLS_BYTES_MAX // NAME_BYTES + 2)]
+FIELDS = [HASH + b"%03d" % number + b"." * NAME_BYTES for number in range(ELEMENTS_BYTES_MAX // NAME_BYTES + 2)]
 HALVES = FIELDS[::2], FIELDS[1::2]
 
 

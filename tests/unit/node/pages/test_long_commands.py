@@ -245,7 +245,7 @@ def test_a_contested_put_finds_the_counters_of_a_collection_in_steps(pages_per_t
     assert isinstance(coordinated(cluster, 3, PutRequest(b"b", b"k", b"value", operation=7)), PutResult)
     cluster.run_until(lambda: len(set(cluster.bodies(b"k"))) == 1, "the replicas agree")
     assert cluster.counter("puts_in_two_rounds") and max(counts) < 150  # The tree has 400 pages.
-    marks = marks_in(decode_record(cluster.bodies(b"k")[0]).cells)
+    marks = marks_in(decode_record(cluster.bodies(b"k")[0]).elements)
     assert [(mark.name, mark.amount) for mark in marks] == [(HASH + b"last", 5)]
     assert redis.call("GET", "b:k") == b"value"
 

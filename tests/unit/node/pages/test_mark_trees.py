@@ -45,7 +45,7 @@ def test_increments_on_the_other_side_of_a_partition_add_only_themselves(line: s
     count(cluster, second, range(100, 400), 3)
     count(cluster, second, range(200, 201), -1)
     agree(cluster)
-    assert len(marks_in(decode_record(cluster.bodies(b"k")[first - 1]).cells)) < 110
+    assert len(marks_in(decode_record(cluster.bodies(b"k")[first - 1]).elements)) < 110
     assert do(cluster, second, "ZINCRBY 4 m300") == b"7"
     for node in cluster.nodes:
         assert [do(cluster, node, one) for one in ("ZCARD", "ZCOUNT 3 3", "ZRANGE 0 0")] == [300, 298, [b"m200"]]
@@ -76,7 +76,7 @@ def test_the_merge_of_a_reset_reads_only_what_has_changed_since(pages_per_turn: 
     records = [decode_record(cluster.bodies(b"k")[node - 1]) for node in (first, second)]
     pages = cluster.nodes[second].pages(b"b", b"k")
     counts = pages_per_turn(cluster)
-    assert synced(pages, *records).cells[-1].value.count == 1
+    assert synced(pages, *records).elements[-1].value.count == 1
     cluster.world.at(0, lambda: None)
     cluster.world.run(1)
     assert 0 < max(counts) < 30
@@ -102,7 +102,7 @@ def test_the_marks_move_with_their_record_and_outlast_the_removal_of_pages():
     cluster.begin(heir, MembershipChange("leave", f"n{first}"))
     cluster.until_steady()
     cluster.world.run(2 * PAGES_STAGED_MS)
-    assert trees_in(decode_record(cluster.bodies(b"k")[heir - 1]).cells)
+    assert trees_in(decode_record(cluster.bodies(b"k")[heir - 1]).elements)
     assert set(pages_of(cluster, second)) >= set(pages_of(cluster, heir)) and len(pages_of(cluster, heir)) > SIZE // 8
 
 
@@ -144,7 +144,7 @@ def collecting_leaderboard() -> tuple[MembershipCluster, int, int]:
 
 
 def trees_at(cluster: MembershipCluster) -> list[int]:
-    return [len(trees_in(decode_record(body).cells)) for body in cluster.bodies(b"k") if body]
+    return [len(trees_in(decode_record(body).elements)) for body in cluster.bodies(b"k") if body]
 
 
 @pytest.mark.extended

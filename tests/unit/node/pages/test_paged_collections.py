@@ -116,7 +116,7 @@ def test_a_record_is_refused_when_its_root_has_been_removed():
     for node in cluster.nodes.values():
         store, key = node.storage.pages, node.pages(b"b", b"k").key
         assert store.lacking(key, body) is None
-        store.remove(key, decode_record(body).cells[-1].value.root)
+        store.remove(key, decode_record(body).elements[-1].value.root)
         assert store.lacking(key, body) is not None
 
 

@@ -73,7 +73,7 @@ def test_a_collection_that_expired_and_was_written_again(at_replica: bool, watch
     assert sum(counts[before:]) < SHORT  # Only the change is looked at.
     cluster.wait(0.2)
     assert redis.call("ZADD", "b:k", -1, "last") == 1
-    assert decode_record(cluster.bodies(b"k")[0]).cells[-1].value.count == redis.call("ZCARD", "b:k") == 400
+    assert decode_record(cluster.bodies(b"k")[0]).elements[-1].value.count == redis.call("ZCARD", "b:k") == 400
     assert max(counts) < SHORT
 
 
@@ -99,7 +99,7 @@ def test_a_reset_of_a_collection_with_sums_of_another_node(words: list[Any], wat
         slow_down(monkeypatch, "quorate.node.pages.replica.selections", 30)
     counts = watch(cluster)
     assert isinstance(redis.call(words[0], "b:k", *words[1:]), int | bytes)
-    assert [mark.amount for mark in marks_in(decode_record(cluster.bodies(b"k")[0]).cells)] == [5, 5, 5]
+    assert [mark.amount for mark in marks_in(decode_record(cluster.bodies(b"k")[0]).elements)] == [5, 5, 5]
     assert max(counts) < SHORT
     if "CTX" in words:
         assert redis.call("HKEYS", "b:k") == [b"unseen"]
@@ -180,7 +180,7 @@ def test_a_transaction_of_many_commands(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("quorate.api.resp.batches._COMMANDS_PER_TURN", 100)
     cluster = cluster_of("none", fanout=32)
     planned = calls_per_turn(cluster, monkeypatch, "quorate.api.resp.batches", "_use_of")
-    looked_up = calls_per_turn(cluster, monkeypatch, "quorate.data.transactions.drafts", "_cell_change")
+    looked_up = calls_per_turn(cluster, monkeypatch, "quorate.data.transactions.drafts", "_element_change")
     redis = client(cluster, 1)
     redis.call("HSET", "b:k", 0, 0)
     commands = [["HINCRBY", "b:k", number, 2] for number in range(600)] + [["INCR", "b:n"]] * 300

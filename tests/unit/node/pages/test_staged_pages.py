@@ -1,4 +1,4 @@
-"""The pages of a key belong to the bucket generation that a request names."""
+"""The pages of a key belong to the bucket epoch that a request names."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ def test_a_staged_bucket_is_not_taken_for_the_live_one() -> None:
     cluster = MembershipCluster(1)
     node = cluster.nodes[1]
     cluster.call(lambda reply: node.delete_buckets([ALL_BUCKETS], reply))
-    ids = cluster.call(lambda reply: node.change_bucket_generation(b"b", "stage", 0, reply)).document
+    ids = cluster.call(lambda reply: node.change_bucket_epoch(b"b", "stage", 0, reply)).document
     live, staged = stored_bucket(b"b", ids["live"]), stored_bucket(b"b", ids["staged"])
     found = [split_storage_key(node.pages(bucket, b"k").key)[1] for bucket in (b"b", live, staged)]
     assert found == [live, live, staged]

@@ -160,35 +160,35 @@ def test_without_tokens_reads_in_flight_wait() -> None:
 
 def test_a_read_with_a_hedge_on_its_way_asks_nobody_else() -> None:
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(b"k")
-    node = cluster.nodes[homes[0]]
-    cluster.put(homes[0], b"k", b"v")
+    write_replicas, fallbacks = cluster.preference_list(b"k")
+    node = cluster.nodes[write_replicas[0]]
+    cluster.put(write_replicas[0], b"k", b"v")
     cluster.world.run(1_000)
     node.load.read_latency.estimate_ms = 1.0
-    cluster.kill(homes[1])  # So that fallbacks are in reserve.
-    cluster.delay_ms = {homes[2]: 45, fallbacks[0]: 40}
+    cluster.kill(write_replicas[1])  # So that fallbacks are in reserve.
+    cluster.delay_ms = {write_replicas[2]: 45, fallbacks[0]: 40}
     cluster.talking = {fallbacks[0]}
     cluster.sent.clear()
-    assert isinstance(cluster.get(homes[0], b"k"), GetResult)
+    assert isinstance(cluster.get(write_replicas[0], b"k"), GetResult)
     asked = [target for _, target, message in cluster.sent if isinstance(message, Read | HintedRead)]
-    assert asked == [homes[2], fallbacks[0]]
+    assert asked == [write_replicas[2], fallbacks[0]]
     assert cluster.counter("peers_silent") == 1
     assert (cluster.counter("reads_hedged"), cluster.counter("reads_around_silence")) == (1, 0)
 
 
 def test_writes_still_go_to_a_silent_home_and_leave_no_hint() -> None:
     cluster = SmallCluster(size=5)
-    homes, _ = cluster.preference_list(b"k")
-    assert isinstance(cluster.put(homes[0], b"k", b"v"), PutResult)
+    write_replicas, _ = cluster.preference_list(b"k")
+    assert isinstance(cluster.put(write_replicas[0], b"k", b"v"), PutResult)
     cluster.world.run(1_000)
-    cluster.delay_ms = {homes[1]: 40}
+    cluster.delay_ms = {write_replicas[1]: 40}
     for _ in range(20):
-        assert isinstance(cluster.put(homes[0], b"k", b"w"), PutResult)
+        assert isinstance(cluster.put(write_replicas[0], b"k", b"w"), PutResult)
     cluster.world.run(NOTICED_MS / 2)
-    assert silent_at(cluster, homes[0]) == [homes[1]]
+    assert silent_at(cluster, write_replicas[0]) == [write_replicas[1]]
     cluster.sent.clear()
-    assert isinstance(cluster.put(homes[0], b"k", b"x"), PutResult)
-    assert homes[1] in [target for _, target, message in cluster.sent if isinstance(message, Write)]
+    assert isinstance(cluster.put(write_replicas[0], b"k", b"x"), PutResult)
+    assert write_replicas[1] in [target for _, target, message in cluster.sent if isinstance(message, Write)]
     cluster.world.run(2_000)
     assert not any(isinstance(message, HintedWrite) for _, _, message in cluster.sent)
     assert cluster.hints() == {}
@@ -239,12 +239,12 @@ def test_who_is_heard_is_not_silent_however_late_its_answers_are() -> None:
 
 def test_a_forwarded_get_goes_on_to_another_replica_and_a_put_waits() -> None:
     cluster = SmallCluster(size=5)
-    homes, fallbacks = cluster.preference_list(b"k")
+    write_replicas, fallbacks = cluster.preference_list(b"k")
     outsider = fallbacks[0]
-    assert isinstance(cluster.put(homes[0], b"k", b"v"), PutResult)
+    assert isinstance(cluster.put(write_replicas[0], b"k", b"v"), PutResult)
     cluster.world.run(1_000)
     node = cluster.nodes[outsider]
-    first = node.peers.nearest_first(tuple(homes), node.peers.requests.next_turn() + 1)[0]
+    first = node.peers.nearest_first(tuple(write_replicas), node.peers.requests.next_turn() + 1)[0]
     cluster.muted = {first}
     begin_ms = cluster.world.now_ms
     assert isinstance(cluster.get(outsider, b"k"), GetResult)
@@ -252,7 +252,7 @@ def test_a_forwarded_get_goes_on_to_another_replica_and_a_put_waits() -> None:
     assert silent_at(cluster, outsider) == [first]
     assert cluster.counter("forwards") == 2
     cluster.world.run(1_000)
-    first = node.peers.nearest_first(tuple(homes), 0)[0]  # Puts go to the same replica as long as they can.
+    first = node.peers.nearest_first(tuple(write_replicas), 0)[0]  # Puts go to the same replica as long as they can.
     cluster.muted = {first}
     replies: list[object] = []
     cluster.nodes[outsider].put(PutRequest(b"b", b"k", b"w", operation=7), replies.append)

@@ -28,7 +28,7 @@ from quorate.net.requests import TICK_MS
 from quorate.node.consensus.messages import RegisterAccept
 from quorate.node.store import Admin
 from tests.sampling import examples
-from tests.unit.cell_changes import increment_through
+from tests.unit.element_changes import increment_through
 from tests.unit.small_cluster import SmallCluster
 
 REGIONS = {1: "eu", 2: "eu", 3: "eu", 4: "us", 5: "us", 6: "ap", 7: "ap"}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.failure import Failure
-from tests.unit.filling_cluster import set_bucket
+from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster
 
 US, AP = (2, 5, 8), (3, 6, 9)

@@ -15,7 +15,7 @@ from quorate.dynamo.ring.joint import JointPlacements
 from quorate.net.messages import Status
 from quorate.node.regions.messages import FarWrite
 from quorate.node.regions.replication import _PassedOn
-from tests.unit.filling_cluster import fill_disks
+from tests.unit.bootstrap_cluster import fill_disks
 from tests.unit.small_cluster import SmallCluster
 
 EU, US, AP = (1, 4, 7), (2, 5, 8), (3, 6, 9)
@@ -34,7 +34,7 @@ def cut_off(nodes: SmallCluster, region: tuple[int, ...]) -> None:
                 nodes.cut(one, other)
 
 
-def keepers(nodes: SmallCluster, key: bytes) -> list[int]:
+def all_replicas(nodes: SmallCluster, key: bytes) -> list[int]:
     """Who holds it."""
     return [number for number, body in zip(nodes.nodes, nodes.bodies(key), strict=True) if body is not None]
 
@@ -52,7 +52,7 @@ def test_each_region_keeps_all_copies() -> None:
             found = placements.of(partition, 3)
             assert sorted(found.replicas) == sorted(region)
             assert sorted(map(sorted, found.far)) == sorted(map(sorted, {EU, US, AP} - {region}))
-            assert sorted(found.keepers) == list(range(1, 10))
+            assert sorted(found.all_replicas) == list(range(1, 10))
 
 
 def test_a_write_goes_once_to_each_other_region_and_is_passed_on_there() -> None:
@@ -91,7 +91,7 @@ def test_with_w_each_a_write_waits_for_all_regions() -> None:
     nodes = cluster(defaults=BucketProperties(every_region=True))
     assert isinstance(nodes.put(EU[0], b"key", b"value"), PutResult)
     for region in (EU, US, AP):
-        assert len({*keepers(nodes, b"key")} & {*region}) > 1
+        assert len({*all_replicas(nodes, b"key")} & {*region}) > 1
     cut_off(nodes, US)
     refused = nodes.put(EU[0], b"key", b"later")
     assert isinstance(refused, Failure) and refused.kind == "unavailable" and "us cannot be reached" in refused.message
@@ -148,7 +148,7 @@ def test_a_bucket_names_its_regions() -> None:
     nodes = cluster(defaults=BucketProperties(regions="us,ap"))
     assert isinstance(nodes.put(EU[0], b"key", b"value"), PutResult)
     nodes.world.run(10)
-    kept = keepers(nodes, b"key")
+    kept = all_replicas(nodes, b"key")
     assert sorted(kept) == sorted(US + AP)
     assert nodes.values(EU[1], b"key") == [b"value"]
 
@@ -195,7 +195,7 @@ def test_hints_from_another_region_make_no_read_uncertain() -> None:
 def test_a_majority_of_several_regions_decides_where_a_bucket_without_conflicts_names_them() -> None:
     nodes = cluster(defaults=BucketProperties(conflicts="none", strict=True, regions="eu,us,ap"))
     assert isinstance(nodes.put(US[0], b"key", b"value"), PutResult)
-    assert len(keepers(nodes, b"key")) >= 5
+    assert len(all_replicas(nodes, b"key")) >= 5
     cut_off(nodes, EU)
     assert isinstance(nodes.put(AP[0], b"key", b"later"), PutResult)
     assert nodes.values(US[1], b"key") == [b"later"]
@@ -213,7 +213,7 @@ def test_a_region_with_a_single_node_left_is_sent_everything_again() -> None:
     nodes.put(EU[0], b"key", b"value")
     nodes.world.run(10)
     assert nodes.bodies(b"key")[US[2] - 1] is not None
-    assert {home for homes in nodes.hints().values() for home in homes} >= {US[0], US[1], US[2]}
+    assert {home for write_replicas in nodes.hints().values() for home in write_replicas} >= {US[0], US[1], US[2]}
     nodes.come_back(US[0], US[1])
     nodes.world.run(20_000)
     assert same_everywhere(nodes, b"key")
@@ -272,11 +272,11 @@ def test_hints_for_a_region_that_is_cut_off_leave_room_for_those_of_nodes_nearby
     keys = [b"key%d" % number for number in range(200)]
     for number, key in enumerate(keys):
         assert isinstance(nodes.put(here[number % 5], key, bytes(500)), PutResult)
-    homes, _ = nodes.preference_list(b"key")
-    nodes.kill(homes[1])
-    nodes.kill(homes[2])
-    assert isinstance(nodes.put(homes[0], b"key", bytes(500)), PutResult)
-    nodes.come_back(homes[1], homes[2])
+    write_replicas, _ = nodes.preference_list(b"key")
+    nodes.kill(write_replicas[1])
+    nodes.kill(write_replicas[2])
+    assert isinstance(nodes.put(write_replicas[0], b"key", bytes(500)), PutResult)
+    nodes.come_back(write_replicas[1], write_replicas[2])
     nodes.heal()
     nodes.world.run(400_000)
     assert all(nodes.values(there[0], key) == [bytes(500)] for key in keys)

@@ -7,7 +7,7 @@ import pytest
 from quorate.base.read_only import Cause
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.reports.readiness import PATIENCE_MS
-from tests.unit.filling_cluster import KEYS, come_back_empty, filled, stocked, until_filled
+from tests.unit.bootstrap_cluster import KEYS, come_back_empty, filled, stocked, until_filled
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -108,12 +108,12 @@ def test_nodes_that_all_lack_something_are_all_ready() -> None:
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
     for node in cluster.nodes.values():
         node.anti_entropy.stop()
-        node.filling.begin()
+        node.bootstrap.begin()
     settle(cluster)
     assert not any(filled(cluster, number) for number in cluster.nodes)
     assert ready(cluster) == [1, 2, 3]
-    cluster.nodes[1].filling.give_up()
-    cluster.nodes[2].filling.give_up()
+    cluster.nodes[1].bootstrap.give_up()
+    cluster.nodes[2].bootstrap.give_up()
     settle(cluster)
     assert ready(cluster) == [1, 2]
 
@@ -121,9 +121,9 @@ def test_nodes_that_all_lack_something_are_all_ready() -> None:
 def test_a_failed_disk_counts_and_a_full_one_does_not() -> None:
     cluster = SmallCluster()
     for number in cluster.nodes:
-        cluster.nodes[number].fence.put_up(Cause.DISK_FULL, "the disk is full")
+        cluster.nodes[number].read_only_mode.enter(Cause.DISK_FULL, "the disk is full")
     assert ready(cluster) == [1, 2, 3]
-    cluster.nodes[1].fence.put_up(Cause.DISK_FAILED, "no such device")
+    cluster.nodes[1].read_only_mode.enter(Cause.DISK_FAILED, "no such device")
     assert cluster.nodes[1].lacking() == "this node is fenced: no such device"
 
 

@@ -71,18 +71,25 @@ def test_every_r_and_w_is_told_of_with_the_present_ones_marked() -> None:
     assert found["measured"]["writes"] == 2 * PUTS
     assert found["measured"]["reads"] == 200
     assert found["trials"] == STALENESS_TRIALS
-    cells = {(cell["r"], cell["w"]): cell for cell in found["configurations"]}
-    assert sorted(cells) == [(r, w) for r in (1, 2, 3) for w in (1, 2, 3)]
-    assert [pair for pair, cell in cells.items() if cell["current"]] == [(2, 2)]
-    assert {pair for pair, cell in cells.items() if cell["certain"]} == {(1, 3), (2, 2), (2, 3), (3, 1), (3, 2), (3, 3)}
+    elements = {(element["r"], element["w"]): element for element in found["configurations"]}
+    assert sorted(elements) == [(r, w) for r in (1, 2, 3) for w in (1, 2, 3)]
+    assert [pair for pair, element in elements.items() if element["current"]] == [(2, 2)]
+    assert {pair for pair, element in elements.items() if element["certain"]} == {
+        (1, 3),
+        (2, 2),
+        (2, 3),
+        (3, 1),
+        (3, 2),
+        (3, 3),
+    }
     # Each way takes 1 ms here: a write is answered at once for w = 1, and is elsewhere 1 ms later.
     at = {after: place for place, after in enumerate(found["times_ms"])}
-    assert cells[1, 1]["fresh_elsewhere"][at[0.5]] == 0.0
-    assert cells[1, 1]["fresh_elsewhere"][at[2.0]] == 1.0
-    assert cells[2, 1]["fresh_elsewhere"][at[0.2]] == 1.0, "one of two that are asked is the writer, or late enough"
-    assert cells[1, 3]["write_wait_ms"]["p50"] == pytest.approx(2.0, rel=0.2)
-    assert cells[3, 1]["read_wait_ms"]["p999"] == pytest.approx(2.0, rel=0.2)
-    assert cells[1, 1]["write_wait_ms"]["p50"] < 0.1
+    assert elements[1, 1]["fresh_elsewhere"][at[0.5]] == 0.0
+    assert elements[1, 1]["fresh_elsewhere"][at[2.0]] == 1.0
+    assert elements[2, 1]["fresh_elsewhere"][at[0.2]] == 1.0, "one of two that are asked is the writer, or late enough"
+    assert elements[1, 3]["write_wait_ms"]["p50"] == pytest.approx(2.0, rel=0.2)
+    assert elements[3, 1]["read_wait_ms"]["p999"] == pytest.approx(2.0, rel=0.2)
+    assert elements[1, 1]["write_wait_ms"]["p50"] < 0.1
 
 
 @pytest.mark.slow
@@ -92,7 +99,7 @@ def test_a_replica_that_is_slow_is_seen_in_what_is_told() -> None:
     for number in range(PUTS):
         assert isinstance(slow.put(1, b"key%d" % number), PutResult)
     slow.world.run(100)
-    found = {(cell["r"], cell["w"]): cell for cell in ask(slow)["configurations"]}
+    found = {(element["r"], element["w"]): element for element in ask(slow)["configurations"]}
     assert found[1, 3]["write_wait_ms"]["p50"] == pytest.approx(60.0, rel=0.2)
     assert found[1, 2]["write_wait_ms"]["p99"] == pytest.approx(2.0, rel=0.2)
     assert found[2, 1]["read_wait_ms"] is None, "nothing was read from others"
@@ -126,7 +133,7 @@ def test_a_bucket_of_another_n_is_computed_for_itself_and_another_r_is_not(monke
     for bucket, changes in ((b"quick", {"r": "1", "w": "1"}), (b"two", {"n": "2", "r": "1", "w": "1"})):
         cluster.call(lambda reply, b=bucket, c=changes: cluster.nodes[1].set_bucket(b, c, reply))
     quick = ask(cluster, b"quick")
-    assert [(cell["r"], cell["w"]) for cell in quick["configurations"] if cell["current"]] == [(1, 1)]
+    assert [(element["r"], element["w"]) for element in quick["configurations"] if element["current"]] == [(1, 1)]
     assert len(made) == 1
     two = ask(cluster, b"two")
     assert (two["replicas"], len(two["configurations"])) == (2, 4)
@@ -144,9 +151,9 @@ def _noting(init: Any, made: list[Trials]) -> Any:
 def test_a_single_replica_is_certain_without_any_measurement() -> None:
     cluster = SmallCluster(1, defaults=BucketProperties(n=1, r=1, w=1))
     found = ask(cluster)
-    assert [(cell["r"], cell["w"], cell["certain"], cell["current"]) for cell in found["configurations"]] == [
-        (1, 1, True, True)
-    ]
+    assert [
+        (element["r"], element["w"], element["certain"], element["current"]) for element in found["configurations"]
+    ] == [(1, 1, True, True)]
 
 
 @pytest.mark.extended

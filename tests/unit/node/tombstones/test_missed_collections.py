@@ -63,7 +63,7 @@ def set_back(cluster: SmallCluster, disks: dict[int, Disk], *numbers: int) -> No
 
 
 def held_back(cluster: SmallCluster, number: int) -> dict[int, bool]:
-    return cluster.nodes[number].filling.held_back
+    return cluster.nodes[number].bootstrap.held_back
 
 
 def caught_up(cluster: SmallCluster) -> bool:
@@ -118,7 +118,7 @@ def test_a_collection_that_did_not_take_place_is_not_missed() -> None:
     for number in (1, 3):
         cluster.nodes[number].introductions.again()
     cluster.world.run(100)
-    assert not any(node.filling.held_back or node.storage.stamps.missed for node in cluster.nodes.values())
+    assert not any(node.bootstrap.held_back or node.storage.stamps.missed for node in cluster.nodes.values())
 
 
 def test_only_partitions_in_which_something_was_collected_are_held_back() -> None:
@@ -136,20 +136,20 @@ def test_only_partitions_in_which_something_was_collected_are_held_back() -> Non
 def test_while_a_partition_is_held_back_fallbacks_take_its_writes() -> None:
     cluster = stocked(4)
     key = DELETED[0]
-    homes, (fallback,) = cluster.preference_list(key)
+    write_replicas, (fallback,) = cluster.preference_list(key)
     disks = copies(cluster)
     delete_and_collect(cluster, [key])
     transmit = cluster.transmit
     cluster.transmit = lambda *m: None if isinstance(m[2], HoldsReply) else transmit(*m)  # type: ignore[method-assign]
-    set_back(cluster, disks, homes[2])
-    assert held_back(cluster, homes[2])
-    assert isinstance(cluster.put(homes[0], key, b"again", w=3), PutResult)
-    assert isinstance(cluster.put(homes[2], key, b"and again", w=1), PutResult), "another coordinates it"
+    set_back(cluster, disks, write_replicas[2])
+    assert held_back(cluster, write_replicas[2])
+    assert isinstance(cluster.put(write_replicas[0], key, b"again", w=3), PutResult)
+    assert isinstance(cluster.put(write_replicas[2], key, b"and again", w=1), PutResult), "another coordinates it"
     for number in cluster.nodes:
         read = cluster.get(number, key, r=2)
         assert isinstance(read, GetResult) and b"v" not in [sibling.value for sibling in read.siblings]
-    assert isinstance(cluster.get(homes[2], key, r=3), Failure), "two can tell"
-    assert cluster.hints()[fallback] == {homes[2]: 1}
+    assert isinstance(cluster.get(write_replicas[2], key, r=3), Failure), "two can tell"
+    assert cluster.hints()[fallback] == {write_replicas[2]: 1}
     cluster.transmit = transmit  # type: ignore[method-assign]
     cluster.world.run(60_000)
     assert caught_up(cluster) and cluster.hints() == {}
@@ -222,12 +222,12 @@ def test_all_replicas_of_a_key_set_back_keep_what_they_have() -> None:
     """A rack is restored from its backups. The others know that something was deleted, and hold none of it."""
     cluster = stocked(6)
     key = DELETED[0]
-    homes, _ = cluster.preference_list(key)
+    write_replicas, _ = cluster.preference_list(key)
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED)
-    for number in homes:
+    for number in write_replicas:
         cluster.kill(number)
-    set_back(cluster, disks, *homes)
+    set_back(cluster, disks, *write_replicas)
     cluster.world.run(60_000)
     assert caught_up(cluster)
     assert values_everywhere(cluster, key) == [b"v"]
@@ -387,12 +387,12 @@ def test_a_new_disk_takes_the_stamps_over_and_nothing_waits_for_it_when_it_is_fi
 def test_an_old_hint_is_not_handed_over() -> None:
     cluster = stocked(4)
     key = DELETED[0]
-    homes, (fallback,) = cluster.preference_list(key)
-    cluster.kill(homes[2])
-    assert isinstance(cluster.put(homes[0], key, b"w", w=3), PutResult)
+    write_replicas, (fallback,) = cluster.preference_list(key)
+    cluster.kill(write_replicas[2])
+    assert isinstance(cluster.put(write_replicas[0], key, b"w", w=3), PutResult)
     disks = copies(cluster)
-    assert cluster.hints() == {fallback: {homes[2]: 1}}
-    cluster.come_back(homes[2])
+    assert cluster.hints() == {fallback: {write_replicas[2]: 1}}
+    cluster.come_back(write_replicas[2])
     cluster.world.run(3_000)
     delete_and_collect(cluster, [key])
     cluster.sent.clear()

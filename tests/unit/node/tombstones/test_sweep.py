@@ -156,38 +156,38 @@ def lowered(cluster: SmallCluster, n: int) -> None:
 def test_lowering_n_and_raising_it_again_brings_back_nothing_deleted() -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"k", b"v")
-    homes = cluster.preference_list(b"k")[0]
+    write_replicas = cluster.preference_list(b"k")[0]
     lowered(cluster, 2)
-    assert cluster.preference_list(b"k")[0] == homes[:2]
-    assert cluster.bodies(b"k")[homes[2] - 1] is None, "it does not wait for the next sweep"
+    assert cluster.preference_list(b"k")[0] == write_replicas[:2]
+    assert cluster.bodies(b"k")[write_replicas[2] - 1] is None, "it does not wait for the next sweep"
     assert cluster.counter("strays_handed_over") == 1
-    read = cluster.get(homes[0], b"k")
+    read = cluster.get(write_replicas[0], b"k")
     assert isinstance(read, GetResult)
-    cluster.delete(homes[0], b"k", read.context)
+    cluster.delete(write_replicas[0], b"k", read.context)
     cluster.world.run(100)
     cluster.wait(hours=GRACE_HOURS + 1)
-    for number in homes:
+    for number in write_replicas:
         sweep(cluster, number)
     cluster.world.run(5_000)
     assert cluster.bodies(b"k") == [None, None, None]
     lowered(cluster, 3)
-    assert cluster.values(homes[2], b"k", r=3) == []
+    assert cluster.values(write_replicas[2], b"k", r=3) == []
 
 
 def test_the_only_copy_is_handed_over_before_it_is_forgotten() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    homes = cluster.preference_list(b"k")[0]
-    cluster.cut(homes[2], homes[0])
-    cluster.cut(homes[2], homes[1])
-    assert isinstance(cluster.put(homes[2], b"k", b"v", w=1), PutResult)
-    lose_hints(cluster, homes[2])
+    write_replicas = cluster.preference_list(b"k")[0]
+    cluster.cut(write_replicas[2], write_replicas[0])
+    cluster.cut(write_replicas[2], write_replicas[1])
+    assert isinstance(cluster.put(write_replicas[2], b"k", b"v", w=1), PutResult)
+    lose_hints(cluster, write_replicas[2])
     lowered(cluster, 2)
     cluster.heal()
     cluster.world.run(3_000)
-    sweep(cluster, homes[2])
+    sweep(cluster, write_replicas[2])
     held = cluster.bodies(b"k")
-    assert held[homes[2] - 1] is None
-    assert held[homes[0] - 1] == held[homes[1] - 1] != None  # noqa: E711
+    assert held[write_replicas[2] - 1] is None
+    assert held[write_replicas[0] - 1] == held[write_replicas[1] - 1] != None  # noqa: E711
 
 
 @pytest.mark.sample(2)
@@ -198,12 +198,12 @@ def test_what_a_replica_does_not_take_is_kept(refused: type[Message], status: St
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"k", b"v")
     cluster.world.run(100)
-    homes = cluster.preference_list(b"k")[0]
+    write_replicas = cluster.preference_list(b"k")[0]
     transmit = cluster.transmit
     asked: list[type] = []
 
     def refusing(sender: int, target: int, message: Message) -> None:
-        if target != homes[1] or not isinstance(message, (HoldsAsk, Write)):
+        if target != write_replicas[1] or not isinstance(message, (HoldsAsk, Write)):
             transmit(sender, target, message)
             return
         asked.append(type(message))
@@ -217,9 +217,9 @@ def test_what_a_replica_does_not_take_is_kept(refused: type[Message], status: St
 
     cluster.transmit = refusing  # type: ignore[method-assign]
     lowered(cluster, 2)
-    sweep(cluster, homes[2])
+    sweep(cluster, write_replicas[2])
     assert refused in asked
-    assert cluster.bodies(b"k")[homes[2] - 1] is not None
+    assert cluster.bodies(b"k")[write_replicas[2] - 1] is not None
     assert cluster.counter("strays_handed_over") == 0
 
 
@@ -239,8 +239,8 @@ def test_the_status_tells_how_far_it_is() -> None:
 def test_what_was_offered_by_one_ring_is_not_forgotten_by_the_next(held: type[Message]) -> None:
     """By the next one this node may keep the record again, and may count as filled with it already."""
     cluster = SmallCluster(options=OPTIONS)
-    homes, leaver = cluster.preference_list(b"k")[0][:2], cluster.preference_list(b"k")[0][2]
-    for home in homes:
+    write_replicas, leaver = cluster.preference_list(b"k")[0][:2], cluster.preference_list(b"k")[0][2]
+    for home in write_replicas:
         cluster.cut(leaver, home)
     assert isinstance(cluster.put(leaver, b"k", b"v", w=1), PutResult)
     lose_hints(cluster, leaver)
@@ -275,16 +275,16 @@ def test_what_was_offered_by_one_ring_is_not_forgotten_by_the_next(held: type[Me
 def test_a_damaged_record_that_is_kept_no_more_goes() -> None:
     """No exchange looks at it, so nothing would ever mend it, and every pass would report it."""
     cluster = SmallCluster(options=OPTIONS)
-    homes = cluster.preference_list(b"k")[0]
+    write_replicas = cluster.preference_list(b"k")[0]
     cluster.put(1, b"k", b"v")
     cluster.world.run(100)
-    data, place = cluster.engines[homes[2]].data, place_of(cluster, homes[2], b"k")
+    data, place = cluster.engines[write_replicas[2]].data, place_of(cluster, write_replicas[2], b"k")
     data[place] = data[place][:-1] + bytes([data[place][-1] ^ 1])
-    sweep(cluster, homes[2])
+    sweep(cluster, write_replicas[2])
     cluster.world.run(5_000)  # The tree of its partition is made anew, without it.
     assert place in data, "as long as it is kept, an exchange may mend it"
     lowered(cluster, 2)
-    sweep(cluster, homes[2])
+    sweep(cluster, write_replicas[2])
     cluster.world.run(100)
     assert place not in data
-    assert cluster.values(homes[0], b"k", r=2) == [b"v"]
+    assert cluster.values(write_replicas[0], b"k", r=2) == [b"v"]

@@ -69,8 +69,8 @@ def test_the_nodes_sweep_by_themselves() -> None:
 
 def test_while_one_replica_is_away_nothing_is_collected_however_long() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    homes = deleted(cluster)
-    cluster.kill(homes[2])
+    write_replicas = deleted(cluster)
+    cluster.kill(write_replicas[2])
     for _ in range(3):
         cluster.wait(hours=10 * GRACE_HOURS)
         collect(cluster)
@@ -81,16 +81,16 @@ def test_while_one_replica_is_away_nothing_is_collected_however_long() -> None:
 @pytest.mark.parametrize("silent", [CollectAsk, CollectReply])
 def test_a_question_or_an_answer_that_is_lost_is_no_proof(silent: type[Message]) -> None:
     cluster = SmallCluster(options=OPTIONS)
-    homes = deleted(cluster)
+    write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
     transmit = cluster.transmit
 
     def losing(sender: int, target: int, message: Message) -> None:
-        if not (isinstance(message, silent) and homes[1] in (sender, target)):
+        if not (isinstance(message, silent) and write_replicas[1] in (sender, target)):
             transmit(sender, target, message)
 
     cluster.transmit = losing  # type: ignore[method-assign]
-    run(cluster.nodes[homes[0]].sweep.sweep_once(), lambda _: None)
+    run(cluster.nodes[write_replicas[0]].sweep.sweep_once(), lambda _: None)
     cluster.world.run(2 * QUIET_MS + 5_000)
     assert None not in cluster.bodies(b"k")
 
@@ -122,12 +122,12 @@ def test_a_replica_that_holds_something_else_prevents_it() -> None:
 
 def test_a_put_between_the_proof_and_the_removal_is_kept() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    homes = deleted(cluster)
+    write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
     sweep(cluster)
-    assert isinstance(cluster.put(homes[1], b"k", b"new"), PutResult)
+    assert isinstance(cluster.put(write_replicas[1], b"k", b"new"), PutResult)
     cluster.world.run(QUIET_MS + 1_000)
-    assert cluster.values(homes[0], b"k", r=3) == [b"new"]
+    assert cluster.values(write_replicas[0], b"k", r=3) == [b"new"]
     assert None not in cluster.bodies(b"k")
     collect(cluster)
     assert siblings(cluster) == [[b"new"]] * 3, "the tombstone beside it goes, the value stays"
@@ -182,24 +182,24 @@ def test_last_write_wins_collects_its_tombstone_as_well() -> None:
 
 def test_a_replica_whose_clock_is_behind_refuses() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    homes = deleted(cluster)
+    write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 0.01)
-    cluster.ports[homes[2]].skew_ms -= 3_600_000
+    cluster.ports[write_replicas[2]].skew_ms -= 3_600_000
     collect(cluster)
     assert None not in cluster.bodies(b"k")
     assert cluster.counter("collections_refused_by_clock") > 0
     cluster.wait(hours=1)
     collect(cluster)
     assert None not in cluster.bodies(b"k"), "it is still behind, and says so"
-    cluster.ports[homes[2]].skew_ms += 3_600_000
+    cluster.ports[write_replicas[2]].skew_ms += 3_600_000
     collect(cluster)
     assert gone(cluster)
 
 
 def test_a_fenced_replica_proves_nothing() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    homes = deleted(cluster)
-    cluster.nodes[homes[1]].on_disk_failed(StorageError("Input/output error"))
+    write_replicas = deleted(cluster)
+    cluster.nodes[write_replicas[1]].on_disk_failed(StorageError("Input/output error"))
     cluster.wait(hours=GRACE_HOURS + 1)
     collect(cluster)
     assert None not in cluster.bodies(b"k")
@@ -208,15 +208,15 @@ def test_a_fenced_replica_proves_nothing() -> None:
 def test_a_yes_is_said_only_once_it_is_on_the_disk() -> None:
     """An unsynced tombstone that a loss of power takes back would leave the deleted value, and the others nothing."""
     cluster = SmallCluster(options=OPTIONS)
-    homes = deleted(cluster)
+    write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
-    engine = cluster.engines[homes[1]]
+    engine = cluster.engines[write_replicas[1]]
     engine.held_syncs = []
     cluster.sent.clear()
-    run(cluster.nodes[homes[0]].sweep.sweep_once(), lambda _: None)
+    run(cluster.nodes[write_replicas[0]].sweep.sweep_once(), lambda _: None)
     cluster.world.run(1_000)
     answered = [sender for sender, _, message in cluster.sent if isinstance(message, CollectReply)]
-    assert answered == [homes[2]]
+    assert answered == [write_replicas[2]]
     held, engine.held_syncs = engine.held_syncs, None
     for done in held:
         done(None)
@@ -226,7 +226,7 @@ def test_a_yes_is_said_only_once_it_is_on_the_disk() -> None:
 
 def test_who_missed_the_removal_is_told_again_and_twice_does_no_harm() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    homes = deleted(cluster)
+    write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
     transmit = cluster.transmit
     lost: list[int] = []
@@ -238,22 +238,22 @@ def test_who_missed_the_removal_is_told_again_and_twice_does_no_harm() -> None:
             transmit(sender, target, message)
 
     cluster.transmit = losing  # type: ignore[method-assign]
-    sweep(cluster, homes[0])
+    sweep(cluster, write_replicas[0])
     cluster.world.run(QUIET_MS + 25_000)
     assert lost and gone(cluster)
     orders = [target for _, target, message in cluster.sent if isinstance(message, Collect)]
-    assert sorted(orders) == sorted([*homes[1:], lost[0]])
+    assert sorted(orders) == sorted([*write_replicas[1:], lost[0]])
     assert cluster.counter("records_collected") == 3
 
 
 def test_a_replica_that_missed_it_brings_back_a_tombstone_and_no_value() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    homes = deleted(cluster)
+    write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
     transmit = cluster.transmit
 
     def losing(sender: int, target: int, message: Message) -> None:
-        if not (isinstance(message, Collect) and target == homes[2]):
+        if not (isinstance(message, Collect) and target == write_replicas[2]):
             transmit(sender, target, message)
 
     cluster.transmit = losing  # type: ignore[method-assign]
@@ -261,9 +261,9 @@ def test_a_replica_that_missed_it_brings_back_a_tombstone_and_no_value() -> None
     cluster.world.run(60_000)
     cluster.transmit = transmit  # type: ignore[method-assign]
     held = cluster.bodies(b"k")
-    assert [held[number - 1] is None for number in homes] == [True, True, False]
-    assert isinstance(cluster.put(homes[0], b"k", b"new life"), PutResult)
-    assert cluster.values(homes[0], b"k", r=3) == [b"new life"], "the old clock does not cover a new life"
+    assert [held[number - 1] is None for number in write_replicas] == [True, True, False]
+    assert isinstance(cluster.put(write_replicas[0], b"k", b"new life"), PutResult)
+    assert cluster.values(write_replicas[0], b"k", r=3) == [b"new life"], "the old clock does not cover a new life"
     cluster.world.run(100)
     collect(cluster)
     assert siblings(cluster) == [[b"new life"]] * 3
@@ -272,17 +272,17 @@ def test_a_replica_that_missed_it_brings_back_a_tombstone_and_no_value() -> None
 
 def test_a_message_of_another_ring_or_too_late_does_nothing() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    homes = deleted(cluster)
+    write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
-    node = cluster.nodes[homes[1]]
-    key = next(key for space, key in cluster.engines[homes[1]].data if space == Space.DATA)
+    node = cluster.nodes[write_replicas[1]]
+    key = next(key for space, key in cluster.engines[write_replicas[1]].data if space == Space.DATA)
     stored = node.storage.records.read(key)
     assert stored is not None
     horizon_ms = node.collector.horizon_ms()
     cluster.sent.clear()
-    node.on_message(homes[0], Collect(7, 1_000, cluster.ring.version + 1, horizon_ms, [(key, stored[0])]), 0.0)
-    node.on_message(homes[0], Collect(8, 1_000, cluster.ring.version, horizon_ms, [(key, stored[0])]), 1_000.0)
-    node.on_message(homes[0], Collect(9, 1_000, cluster.ring.version, horizon_ms, [(key, stored[0] ^ 1)]), 0.0)
+    node.on_message(write_replicas[0], Collect(7, 1_000, cluster.ring.version + 1, horizon_ms, [(key, stored[0])]), 0.0)
+    node.on_message(write_replicas[0], Collect(8, 1_000, cluster.ring.version, horizon_ms, [(key, stored[0])]), 1_000.0)
+    node.on_message(write_replicas[0], Collect(9, 1_000, cluster.ring.version, horizon_ms, [(key, stored[0] ^ 1)]), 0.0)
     cluster.world.run(100)
     replies = [message for _, _, message in cluster.sent if isinstance(message, CollectReply)]
     assert replies == [CollectReply(7, Status.STALE_RING, []), CollectReply(9, Status.OK, [])]

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from quorate.data.transactions.cell_list import CELLS_MIN
+from quorate.data.transactions.element_list import ELEMENTS_MIN
 from quorate.node.consensus.register_values import RegisterValue
 from tests.unit.transaction_cluster import TransactionCluster
 
@@ -19,7 +19,7 @@ FAMILIES = {
 
 
 def filled(pattern: str, key: str, random: Random) -> list[Any]:
-    return [{"k": key, "N": random.randrange(4 * CELLS_MIN)}.get(word, word) for word in pattern.split()]
+    return [{"k": key, "N": random.randrange(4 * ELEMENTS_MIN)}.get(word, word) for word in pattern.split()]
 
 
 @pytest.mark.extended
@@ -27,7 +27,7 @@ def filled(pattern: str, key: str, random: Random) -> list[Any]:
 @pytest.mark.parametrize("family", FAMILIES)
 def test_commands_reply_and_write_as_they_do_alone(family: str) -> None:
     fill, others = FAMILIES[family][0], FAMILIES[family][1].split("|")
-    patterns = [fill] * 2 * CELLS_MIN + Random(1).choices([fill, *others], k=150)
+    patterns = [fill] * 2 * ELEMENTS_MIN + Random(1).choices([fill, *others], k=150)
     client, outcomes = TransactionCluster().client(1), []
     for key in ("b:alone", "b:together"):
         random = Random(2)
@@ -44,7 +44,7 @@ def test_commands_reply_and_write_as_they_do_alone(family: str) -> None:
 def test_a_script_that_is_stopped_leaves_no_edit() -> None:
     client = TransactionCluster().client(1)
     stopped = ["EVAL", "redis.call('LPOP', KEYS[1], 5) while true do end", 1, "b:k"]
-    pushes = [["RPUSH", "b:k", at] for at in range(2 * CELLS_MIN)]
+    pushes = [["RPUSH", "b:k", at] for at in range(2 * ELEMENTS_MIN)]
     assert client.multi([*pushes, stopped, ["LINDEX", "b:k", 0]])[-1] == b"0"
     assert client.call("LLEN", "b:k") == len(pushes)
 
@@ -55,9 +55,9 @@ def test_the_work_of_a_command_does_not_grow_with_the_collection(pattern: str, m
     sizes: list[int] = []
 
     def counted(next_event: Any, clock: Any, key: bytes, record: Any, *others: Any) -> RegisterValue:
-        sizes.append(0 if record is None else len(record.cells))
+        sizes.append(0 if record is None else len(record.elements))
         return RegisterValue(next_event, clock, key, record, *others)
 
     monkeypatch.setattr("quorate.data.transactions.workspace.RegisterValue", counted)
-    TransactionCluster().client(1).multi([pattern.format(at).split() for at in range(10 * CELLS_MIN)])
-    assert max(sizes) <= CELLS_MIN + 1
+    TransactionCluster().client(1).multi([pattern.format(at).split() for at in range(10 * ELEMENTS_MIN)])
+    assert max(sizes) <= ELEMENTS_MIN + 1

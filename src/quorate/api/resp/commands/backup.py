@@ -50,7 +50,7 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
     """`KV.RESTORE BEGIN epoch [bucket]`, then `KV.RESTORE RECORDS bucket:key body …` as often as needed.
 
     `KV.RESTORE HOLD milliseconds [bucket]` has this node refuse clients' writes for that long. `KV.RESTORE STAGED id`
-    is `RECORDS` for a staged bucket generation, and `KV.RESTORE MERGE source` for buckets that may hold keys. `ROWS`
+    is `RECORDS` for a staged bucket epoch, and `KV.RESTORE MERGE source` for buckets that may hold keys. `ROWS`
     and `CHECK` are for `bucket load` (`loads`).
     """
     action, rest, staged, source = arguments[1].upper(), arguments[2:], 0, None

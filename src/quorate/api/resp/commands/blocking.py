@@ -24,7 +24,7 @@ from quorate.node.crdt.elements import LIST, SORTED_SET
 
 _TIMEOUT_S_MAX: Final = 1e9
 _ENDS: Final = {LIST: (b"LEFT", b"RIGHT"), SORTED_SET: (b"MIN", b"MAX")}
-Encode = Callable[[queues.Elements, bool], list[bytes]]
+Encode = Callable[[queues.Popped, bool], list[bytes]]
 """Gives the parts of the reply that follow the key's name. The second argument: RESP3."""
 
 
@@ -53,14 +53,14 @@ def _positive(text: bytes, name: str) -> int:
     return int(text)
 
 
-def _one(taken: queues.Elements, resp3: bool) -> list[bytes]:
+def _one(taken: queues.Popped, resp3: bool) -> list[bytes]:
     if taken.kind == LIST:
         return [replies.bulk(taken.values[0])]
     score, member = taken.entries[0]
     return [replies.bulk(member), replies.double(score, resp3)]
 
 
-def _many(taken: queues.Elements, resp3: bool) -> list[bytes]:
+def _many(taken: queues.Popped, resp3: bool) -> list[bytes]:
     if taken.kind == LIST:
         return [replies.bulks(list(taken.values))]
     return [scores.pairs(taken.entries, resp3)]

@@ -12,10 +12,10 @@ from quorate.api.resp.call import Call, DataCommand
 from quorate.api.resp.options import INTEGER_MAX, SCAN_OPTIONS, counted_keys, parse_options
 from quorate.api.resp.scan_cursors import CURSOR_MAX
 from quorate.base.errors import CallerError
-from quorate.base.limits import CELLS_MAX
+from quorate.base.limits import ELEMENTS_MAX
 from quorate.data.glob import Glob, compile_glob, matches
 from quorate.data.slices import ITEMS_PER_TURN
-from quorate.data.types import algebra, cells
+from quorate.data.types import algebra, elements
 from quorate.node.crdt.elements import values
 
 _PAGE_MIN: Final = 128
@@ -25,14 +25,14 @@ _PATTERN_BYTES_MAX: Final = 1024
 
 def counting(kind: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        return replies.integer(await cells.count(call, call.key(arguments[1]), kind))
+        return replies.integer(await elements.count(call, call.key(arguments[1]), kind))
 
     return run
 
 
 def containing(kind: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        (found,) = await cells.contains(call, call.key(arguments[1]), kind, arguments[2:])
+        (found,) = await elements.contains(call, call.key(arguments[1]), kind, arguments[2:])
         return replies.integer(found)
 
     return run
@@ -55,8 +55,8 @@ def sampling(kind: bytes, option: bytes = b"", encode: Callable[[Any, bool], byt
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         with_values = encode is not None and len(arguments) == 4 and arguments[3].upper() == option
-        count = count_of(arguments[:3] if with_values else arguments, -CELLS_MAX)
-        found = await cells.random_members(call, call.key(arguments[1]), kind, 1 if count is None else count)
+        count = count_of(arguments[:3] if with_values else arguments, -ELEMENTS_MAX)
+        found = await elements.random_members(call, call.key(arguments[1]), kind, 1 if count is None else count)
         if count is None:
             return replies.optional(found[0][0] if found else None, call.resp3)
         if count < 0:  # Different members are within the limit of a read.
@@ -68,7 +68,7 @@ def sampling(kind: bytes, option: bytes = b"", encode: Callable[[Any, bool], byt
     return run
 
 
-async def _check_sizes(call: Call, found: list[cells.Member], with_values: bool) -> None:
+async def _check_sizes(call: Call, found: list[elements.Member], with_values: bool) -> None:
     members_bytes = values_bytes = 0
     for begin in range(0, len(found), ITEMS_PER_TURN):
         if begin:
@@ -97,9 +97,9 @@ def scanning(kind: bytes, encode: Callable[[Any, bool], bytes] | None = None) ->
         cursors, subject = call.connection.server.scan_cursors, kind + call.connection.present_name(arguments[1])
         begin = integer(arguments[2], "the cursor", 0, CURSOR_MAX, "invalid cursor")
         after = (await cursors.text_of(call, subject, begin)).encode("latin-1")
-        options = parse_options(arguments, 3, _CELL_SCAN)
-        pattern, count = options.get(b"MATCH"), min(max(_PAGE_MIN, options.get(b"COUNT", 0)), CELLS_MAX)
-        page, last = await cells.page(call, call.key(arguments[1]), kind, after, count)
+        options = parse_options(arguments, 3, _ELEMENT_SCAN)
+        pattern, count = options.get(b"MATCH"), min(max(_PAGE_MIN, options.get(b"COUNT", 0)), ELEMENTS_MAX)
+        page, last = await elements.page(call, call.key(arguments[1]), kind, after, count)
         parts = []
         for member, value in values(page):
             if pattern is None or matches(pattern, member):
@@ -119,4 +119,4 @@ def _pattern(text: bytes) -> Glob:
 _LIMIT_OPTION: Final[dict[bytes, Convert]] = {
     b"LIMIT": integer_option("LIMIT", 0, INTEGER_MAX, "LIMIT can't be negative")
 }
-_CELL_SCAN: Final[dict[bytes, Convert]] = {b"MATCH": _pattern, b"COUNT": SCAN_OPTIONS[b"COUNT"]}
+_ELEMENT_SCAN: Final[dict[bytes, Convert]] = {b"MATCH": _pattern, b"COUNT": SCAN_OPTIONS[b"COUNT"]}

@@ -248,7 +248,7 @@ def kv_del(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def _may_stage(connection: RespConnection) -> bool:
-    """Only admins reach the bucket generation that a load is filling. Replies if this user is none."""
+    """Only admins reach the bucket epoch that a load is filling. Replies if this user is none."""
     account = connection.account
     if not account.everything:
         connection.server.logins.audit.denied(account.name, connection.address, "staged")

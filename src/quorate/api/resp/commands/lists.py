@@ -93,7 +93,7 @@ async def lindex(call: Call, arguments: list[bytes]) -> bytes:
 
 async def lrange(call: Call, arguments: list[bytes]) -> bytes:
     key = call.key(arguments[1])
-    found = await lists.elements(call, key, _signed(arguments[2]), _signed(arguments[3]))
+    found = await lists.in_range(call, key, _signed(arguments[2]), _signed(arguments[3]))
     return await long_replies.array(call, found, replies.bulk)
 
 

@@ -13,8 +13,8 @@ from quorate.api.resp.call import repeat_if_unprepared
 from quorate.api.resp.pending_replies import PendingReply
 from quorate.base.failure import Failure
 from quorate.data.lifetimes import BUCKET
-from quorate.data.types.cells import WRONG_TYPE
 from quorate.data.types.counters import addition
+from quorate.data.types.elements import WRONG_TYPE
 from quorate.data.types.hashes import assignment
 from quorate.data.types.strings import latest
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult

@@ -8,7 +8,7 @@ from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands.collections import containing, count_of, counting, counting_common, sampling, scanning
-from quorate.data.types import cells, sets
+from quorate.data.types import elements, sets
 from quorate.data.types.algebra import Operator
 from quorate.node.crdt.elements import SET
 
@@ -28,7 +28,7 @@ async def smembers(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def smismember(call: Call, arguments: list[bytes]) -> bytes:
-    found = await cells.contains(call, call.key(arguments[1]), SET, arguments[2:])
+    found = await elements.contains(call, call.key(arguments[1]), SET, arguments[2:])
     return await long_replies.array(call, found, replies.integer)
 
 

@@ -16,7 +16,7 @@ from quorate.data import paged_reads, slices
 from quorate.data.keys import Key, require_streams
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically
-from quorate.data.types import cells
+from quorate.data.types import elements
 from quorate.data.types.streams.stored import ID_MAX, Entry, Id, Stream
 from quorate.node.crdt.elements import STREAM
 from quorate.node.pages.members import TOO_MUCH
@@ -37,7 +37,7 @@ async def read(session: Session, key: Key, function: Function[T]) -> T:
 
 
 async def _run(session: Session, key: Key, function: Function[T]) -> tuple[T, Stream]:
-    members = await cells.members_of(session, key, STREAM)
+    members = await elements.members_of(session, key, STREAM)
     while True:
         try:
             stream = Stream(members, session.now_ms())
@@ -52,7 +52,7 @@ async def entries(
 ) -> list[Entry] | None:
     """As `Stream.entries`. Other requests run while a long range is read. None: there is no stream."""
     require_streams(session.database.store, [key])
-    members = await cells.members_of(session, key, STREAM)
+    members = await elements.members_of(session, key, STREAM)
     if not members:
         return None
     stream, found, size_bytes = Stream(members, 0), list[Entry](), 0
@@ -80,7 +80,7 @@ async def update(session: Session, key: Key, function: Function[T]) -> T:
     async def body(inside: Session) -> T:
         result, stream = await _run(inside, key, function)
         if changes := stream.changes():
-            await cells.change(inside, key, changes)
+            await elements.change(inside, key, changes)
         return result
 
     require_streams(session.database.store, [key])

@@ -10,7 +10,7 @@ import msgspec
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
 from quorate.data.types.streams.stored import UNKNOWN, Consumer, Group, Head, Id, Pending, Stream, id_text, parse_id
-from quorate.dynamo.versions.record_types import Cells, CellValue
+from quorate.dynamo.versions.record_types import Elements, ElementValue
 from quorate.node.pages.members import Members
 
 _PER_STEP: Final = 1_024
@@ -46,9 +46,9 @@ class _Stream(msgspec.Struct, forbid_unknown_fields=True):
     groups: list[_Group] = []
 
 
-def document_of(cells: Cells) -> Divided[Any]:
-    """`cells`: all of a stream."""
-    stream = Stream(Members(cells), 0)
+def document_of(elements: Elements) -> Divided[Any]:
+    """`elements`: all of a stream."""
+    stream = Stream(Members(elements), 0)
     head = stream.head()
     document = msgspec.to_builtins(_Stream([], _shown(head.last), _shown(head.deleted_max), head.added))
     first = 0
@@ -60,7 +60,7 @@ def document_of(cells: Cells) -> Divided[Any]:
     for name, group in stream.groups():
         shown = yield from _shown_group(stream, name, group)
         document["groups"].append(msgspec.to_builtins(shown))
-        if len(cells) > _PER_STEP:
+        if len(elements) > _PER_STEP:
             yield
     return document
 
@@ -75,11 +75,11 @@ def _shown_group(stream: Stream, name: bytes, group: Group) -> Divided[_Group]:
     return _Group(_text(name), _shown(group.last), _known(group.read), consumers, pending)
 
 
-def cells_of(document: Any) -> Divided[Iterator[tuple[bytes, CellValue]]]:
-    """The names of the cells, without their type, and their values. Raises `CallerError`."""
+def elements_of(document: Any) -> Divided[Iterator[tuple[bytes, ElementValue]]]:
+    """The names of the elements, without their type, and their values. Raises `CallerError`."""
     stream = Stream(Members(), 0)
     try:
-        for count, _ in enumerate(_filling(stream, msgspec.convert(document, _Stream)), 1):
+        for count, _ in enumerate(_bootstrap(stream, msgspec.convert(document, _Stream)), 1):
             if not count % _PER_STEP:
                 yield
     except (msgspec.ValidationError, UnicodeEncodeError) as error:
@@ -87,7 +87,7 @@ def cells_of(document: Any) -> Divided[Iterator[tuple[bytes, CellValue]]]:
     return ((change.name[1:], change.value) for change in stream.changes() if change.value is not None)
 
 
-def _filling(stream: Stream, given: _Stream) -> Iterator[None]:
+def _bootstrap(stream: Stream, given: _Stream) -> Iterator[None]:
     """Yields after each entry, group, consumer and pending entry."""
     last = 0
     for text, fields in given.entries:

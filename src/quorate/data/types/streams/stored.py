@@ -1,4 +1,4 @@
-"""The cells of a stream. After the type's byte, the next one gives the role of a cell:
+"""The elements of a stream. After the type's byte, the next one gives the role of an element:
 
     c  group, consumer       when the consumer was last seen, and when it last got entries
     e  id                    an entry's fields and values
@@ -19,9 +19,9 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 from msgspec import msgpack
 
 from quorate.base.errors import CallerError
-from quorate.base.limits import CELLS_MAX, COLLECTION_READ_BYTES_MAX
+from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_MAX
 from quorate.base.steps import Divided
-from quorate.dynamo.versions.record_types import Cell
+from quorate.dynamo.versions.record_types import Element
 from quorate.node.crdt.changes import ASSIGN, REMOVE, Change
 from quorate.node.crdt.elements import STREAM
 from quorate.node.pages.layout import size_of
@@ -35,7 +35,7 @@ Id = int
 PART_MAX: Final = (1 << 64) - 1
 ID_MAX: Final = (1 << 128) - 1
 UNKNOWN: Final = -1
-STEP_ENTRIES_MAX: Final = CELLS_MAX // 10
+STEP_ENTRIES_MAX: Final = ELEMENTS_MAX // 10
 """How many entries one write delivers, claims or trims. Each takes up to three changes."""
 VISITS_PER_STEP: Final = 256
 """How many entries a command works on before other requests run."""
@@ -97,7 +97,7 @@ def each(items: Iterable[T], visit: Callable[[T], U]) -> Divided[list[U]]:
 
 
 class Stream:
-    """Reads a stream, and collects changes. Reads of one cell see these changes; ranges and counts do not."""
+    """Reads a stream, and collects changes. Reads of one element see these changes; ranges and counts do not."""
 
     def __init__(self, members: Members, now_ms: int) -> None:
         self._members = members
@@ -127,23 +127,23 @@ class Stream:
         return self._get(_ENTRY + _packed(entry_id))
 
     def entries(self, first: Id = 0, last: Id = ID_MAX, limit: int = -1, reverse: bool = False) -> list[Entry]:
-        return [(_id(cell.name), _value(cell)) for cell in self._range(_ENTRY, first, last, limit, reverse)]
+        return [(_id(element.name), _value(element)) for element in self._range(_ENTRY, first, last, limit, reverse)]
 
     def entries_in_steps(self, first: Id, limit: int) -> Divided[list[Entry]]:
         """Raises `CallerError` if they are too large for one command."""
         found, size_bytes, step = list[Entry](), 0, min(_CHUNK, self._members.chunk_members())
         while True:
-            cells = self._range(_ENTRY, first, ID_MAX, min(step, limit - len(found)))
-            found += [(_id(cell.name), _value(cell)) for cell in cells]
-            if len(cells) < step:
+            elements = self._range(_ENTRY, first, ID_MAX, min(step, limit - len(found)))
+            found += [(_id(element.name), _value(element)) for element in elements]
+            if len(elements) < step:
                 return found
-            first, size_bytes = found[-1][0] + 1, size_bytes + size_of(cells)
+            first, size_bytes = found[-1][0] + 1, size_bytes + size_of(elements)
             if size_bytes > COLLECTION_READ_BYTES_MAX:
                 raise CallerError(TOO_MUCH)
             yield
 
     def first_ids(self, count: int) -> list[Id]:
-        return [_id(cell.name) for cell in self._range(_ENTRY, 0, ID_MAX, count)]
+        return [_id(element.name) for element in self._range(_ENTRY, 0, ID_MAX, count)]
 
     def set_entry(self, entry_id: Id, fields: list[bytes] | None) -> None:
         self._set(_ENTRY + _packed(entry_id), fields)
@@ -155,7 +155,7 @@ class Stream:
         return None if found is None else Group(_id(found[0]), found[1])
 
     def groups(self) -> list[tuple[bytes, Group]]:
-        found = [(cell.name[len(_GROUP) :], _value(cell)) for cell in self._members.between(_GROUP, _HEAD)]
+        found = [(element.name[len(_GROUP) :], _value(element)) for element in self._members.between(_GROUP, _HEAD)]
         return [(name, Group(_id(value[0]), value[1])) for name, value in found]
 
     def set_group(self, name: bytes, group: Group | None) -> None:
@@ -168,7 +168,7 @@ class Stream:
     def consumers(self, group: bytes, limit: int = -1) -> list[tuple[bytes, Consumer]]:
         prefix = _CONSUMER + _sized(group)
         found = self._members.between(prefix, _after(prefix), limit)
-        return [(cell.name[len(prefix) :], Consumer(*_value(cell)[:2])) for cell in found]
+        return [(element.name[len(prefix) :], Consumer(*_value(element)[:2])) for element in found]
 
     def set_consumer(self, group: bytes, name: bytes, consumer: Consumer | None) -> None:
         self._set(_CONSUMER + _sized(group) + name, consumer)
@@ -191,9 +191,9 @@ class Stream:
         """Of the group, or of one consumer. It reads only as far as the caller goes."""
         prefix, limit = _pending_prefix(group, consumer), 8
         while found := self._range(prefix, first, last, limit):
-            for cell in found:
-                entry_id = _id(cell.name)
-                pending = Pending(*_value(cell)[:3]) if consumer is None else self.pending(group, entry_id)
+            for element in found:
+                entry_id = _id(element.name)
+                pending = Pending(*_value(element)[:3]) if consumer is None else self.pending(group, entry_id)
                 if pending is not None:
                     yield entry_id, pending
             first, limit = _id(found[-1].name) + 1, min(2 * limit, _CHUNK)
@@ -206,7 +206,7 @@ class Stream:
             self._set(_pending_prefix(group, pending.consumer) + packed, ())
         self._set(_pending_prefix(group, None) + packed, pending)
 
-    # Cells.
+    # Elements.
 
     def _get(self, name: bytes) -> list[Any] | None:
         if name in self._changed:
@@ -218,7 +218,7 @@ class Stream:
     def _set(self, name: bytes, value: Sequence[Any] | None) -> None:
         self._changed[name] = None if value is None else msgpack.encode(value)
 
-    def _range(self, prefix: bytes, first: Id, last: Id, limit: int, reverse: bool = False) -> Sequence[Cell]:
+    def _range(self, prefix: bytes, first: Id, last: Id, limit: int, reverse: bool = False) -> Sequence[Element]:
         if first > last or not limit:
             return ()
         return self._members.between(prefix + _packed(first), prefix + _packed(last) + b"\0", limit, reverse)
@@ -249,5 +249,5 @@ def _id(name: bytes) -> Id:
     return int.from_bytes(name[-_ID_BYTES:], "big")
 
 
-def _value(cell: Cell) -> list[Any]:
-    return cast(list[Any], msgpack.decode(cast(bytes, cell.value)))
+def _value(element: Element) -> list[Any]:
+    return cast(list[Any], msgpack.decode(cast(bytes, element.value)))

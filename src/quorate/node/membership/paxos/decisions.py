@@ -24,12 +24,12 @@ from quorate.base.errors import CallerError, QuorateError, Unavailable
 from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
 from quorate.base.plain_text import shell_word
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.metadata import ClusterMetadata, Fate, fate_of, following, of_value
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import Wait
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.paxos.ledger import Held
 from quorate.node.membership.paxos.proposer import ATTEMPT_TIMEOUT_MS, End, Outcome, Outgoing, Proposer, retry_delay_ms
 from quorate.node.membership.paxos.protocol import (
@@ -82,9 +82,11 @@ class _Request:
 class RingDecisions:
     """Both sides of the consensus, for one node."""
 
-    def __init__(self, ports: Ports, fence: Fence, view: ClusterView, peers: Peers, rings: RingKeeper) -> None:
+    def __init__(
+        self, ports: Ports, read_only_mode: ReadOnlyMode, view: ClusterView, peers: Peers, rings: CurrentRing
+    ) -> None:
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._peers = peers
         self._rings = rings
@@ -160,8 +162,8 @@ class RingDecisions:
         if fate is Fate.UNKNOWN and request.sent:
             self._finish(Failure("unknown", "the change was proposed, and many others have been decided since"))
             return
-        if self._fence.reason and not self._view.serves:
-            self._give_up(base, Failure("unavailable", f"this node is fenced: {self._fence.reason}"))
+        if self._read_only_mode.reason and not self._view.serves:
+            self._give_up(base, Failure("unavailable", f"this node is fenced: {self._read_only_mode.reason}"))
             return
         try:
             after = request.change(before)
@@ -220,7 +222,7 @@ class RingDecisions:
             self._finish(self._disk_failure(request.sent))
 
     def _disk_failure(self, sent: bool) -> Failure:
-        cause = f"this node could not write down the ring: {self._fence.reason}"
+        cause = f"this node could not write down the ring: {self._read_only_mode.reason}"
         if sent:
             return Failure("unknown", f"{cause}; the others may have decided it: ask another node")
         return Failure("unavailable", f"{cause}; give the command to another node")

@@ -28,7 +28,7 @@ from quorate.dynamo.ring.metadata import ClusterMetadata, of_value
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import Wait, pause, run
 from quorate.node.buckets.bucket_changes import BucketChanges
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.paxos.decisions import Change, RingDecisions
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.store import Admin
@@ -46,7 +46,7 @@ class RingForks:
     """What this node does about forks."""
 
     def __init__(
-        self, ports: Ports, view: ClusterView, rings: RingKeeper, decisions: RingDecisions, buckets: BucketChanges
+        self, ports: Ports, view: ClusterView, rings: CurrentRing, decisions: RingDecisions, buckets: BucketChanges
     ) -> None:
         self._ports = ports
         self._view = view
@@ -94,7 +94,7 @@ class RingForks:
             if isinstance(reply, Failure):
                 words = " ".join(f"{name}={text}" for name, text in changes.items())
                 log.error("%s of bucket '%s' is lost: %s", words, bucket.decode(errors="replace"), reply.message)
-        if not await self._keep_bucket_generations(theirs):
+        if not await self._keep_bucket_epochs(theirs):
             return False
         lost_users = [name for name, user in theirs.users.items() if view.metadata.users.get(name) != user]
         if lost_users:
@@ -106,17 +106,17 @@ class RingForks:
             log.error("another change of members was decided as ring version %d, and is lost: repeat it", other.version)
         return True
 
-    async def _keep_bucket_generations(self, theirs: ClusterMetadata) -> bool:
+    async def _keep_bucket_epochs(self, theirs: ClusterMetadata) -> bool:
         """Nodes may have removed what the other ring has dropped, and hold writes in what it has made live."""
 
         def merged(present: ClusterMetadata) -> ClusterMetadata:
             ring = replace(present.ring, version=present.ring.version + 1)
-            table = present.bucket_generations.merged(theirs.bucket_generations, ring.version)
-            return replace(present, ring=ring, used_bucket_generations=table)
+            table = present.bucket_epochs.merged(theirs.bucket_epochs, ring.version)
+            return replace(present, ring=ring, used_bucket_epochs=table)
 
         present = self._view.metadata
         try:
-            if merged(present).bucket_generations is present.bucket_generations:
+            if merged(present).bucket_epochs is present.bucket_epochs:
                 return True
         except CallerError as error:
             log.error("buckets that the other decision has deleted or replaced are unchanged: %s", error)

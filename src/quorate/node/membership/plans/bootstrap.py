@@ -26,16 +26,16 @@ import msgspec
 from quorate.base.errors import StorageError
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.gossip.gossiper import NOTHING_FILLED
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.repair.bootstrap import Filling
+from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.joint import JointPlacement, Scheme
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
-from quorate.node.membership.current_ring import FILLED_KEY, RingKeeper
+from quorate.node.membership.current_ring import FILLED_KEY, CurrentRing
 from quorate.node.membership.plans.advance import sources_awaited
 from quorate.storage.documents import load_whole, sealed
 
@@ -51,28 +51,28 @@ Part = tuple[Scheme, int]
 """(scheme, partition)"""
 
 
-class PlanFilling:
+class PlanBootstrap:
     """What this node still has to be given for the plan under way."""
 
     def __init__(
         self,
         ports: Ports,
-        fence: Fence,
+        read_only_mode: ReadOnlyMode,
         view: ClusterView,
         peers: Peers,
-        rings: RingKeeper,
+        rings: CurrentRing,
         storage: Storage,
-        filling: Filling,
+        bootstrap: Bootstrap,
         on_filled: Callable[[RingRank], None],
     ) -> None:
         """`on_filled(rank)`: everything that the plan begun by the ring of this rank needs is here, durably."""
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._peers = peers
         self._rings = rings
         self._storage = storage
-        self._filling = filling
+        self._bootstrap = bootstrap
         self._on_filled = on_filled
         self._rank: RingRank = NOTHING_FILLED
         """Of the ring that began the plan under way."""
@@ -114,7 +114,7 @@ class PlanFilling:
 
     def _is_turn_of(self, peer: int, placed: JointPlacement, compared: Mapping[int, bool]) -> bool:
         """Is a placement, which was `compared` with others, to be compared with `peer` now?"""
-        before, after = placed.filling
+        before, after = placed.bootstrap
         first = self._peers.first_usable(after)
         nearby = any(self._view.is_near(member) for sources in (before, *placed.given_up) for member in sources)
         if nearby or first in (0, self._ports.number) or compared.get(first) or not self._waits_for_first:
@@ -126,7 +126,7 @@ class PlanFilling:
         compared = self.waiting.get((n, partition))
         if compared is None or any(compared.values()):
             return False
-        return self._ports.number not in self._view.joint.of(partition, n).filling[0]
+        return self._ports.number not in self._view.joint.of(partition, n).bootstrap[0]
 
     def on_ring(self) -> None:
         """This node goes by a newer ring."""
@@ -160,7 +160,7 @@ class PlanFilling:
         for scheme in dict.fromkeys(quorum.scheme for quorum in view.quorums) if view.joint.moves else changed:
             for partition in range(view.ring.partitions):
                 placed = view.joint.of(partition, scheme)
-                before, after = placed.filling
+                before, after = placed.bootstrap
                 if me in after and (scheme in changed or me not in before or placed.given_up):
                     yield scheme, partition
 
@@ -209,7 +209,7 @@ class PlanFilling:
             scheme, partition = part
             before, *given_up = _sources(view.joint.of(partition, scheme))
             compared = self.waiting[part]
-            stays, hollow = me in before, partition in self._filling.partitions
+            stays, hollow = me in before, partition in self._bootstrap.partitions
             alike = (scheme, before, *given_up, hollow, *compared.items())
             if alike not in known:
                 quorums = [found for found in view.quorums if found.scheme == scheme and (found.former or not stays)]
@@ -239,7 +239,7 @@ class PlanFilling:
 
     def _finish(self) -> None:
         """All is here: note it, synced, and say so."""
-        if self.waiting or not self._concerned or self._noted or self._fence.reason:
+        if self.waiting or not self._concerned or self._noted or self._read_only_mode.reason:
             return
         if self._view.converting is not None and self._converted != self._rank:
             return
@@ -303,4 +303,4 @@ def _sources(placed: JointPlacement) -> tuple[tuple[int, ...], ...]:
     """The replicas before: those that this region's clients read, and those of regions that give the partition up.
 
     See `JointPlacement` for non-voting copies."""
-    return (placed.filling[0], *placed.given_up)
+    return (placed.bootstrap[0], *placed.given_up)

@@ -39,11 +39,11 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.ring.view import ClusterView
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import StandingAsk, StandingReply
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.advance import Waiting, may_advance, readers_away
-from quorate.node.membership.plans.bootstrap import PlanFilling
+from quorate.node.membership.plans.bootstrap import PlanBootstrap
 from quorate.node.membership.plans.obstacles import blocked_by
 from quorate.node.membership.plans.succession import advanced, taken_back
 from quorate.node.transactions.emptied_note import EmptiedNote
@@ -77,10 +77,10 @@ class PlanDriver:
         ports: Ports,
         view: ClusterView,
         peers: Peers,
-        rings: RingKeeper,
+        rings: CurrentRing,
         decisions: RingDecisions,
         gossip: GossipRounds,
-        plan_filling: PlanFilling,
+        plan_bootstrap: PlanBootstrap,
         emptied: EmptiedNote,
     ) -> None:
         self._ports = ports
@@ -89,7 +89,7 @@ class PlanDriver:
         self._rings = rings
         self._decisions = decisions
         self._gossip = gossip
-        self._plan_filling = plan_filling
+        self._plan_bootstrap = plan_bootstrap
         self._emptied = emptied
         self._barring: tuple[int, ...] = ()
         """The members that objected to the next stage when this node last asked."""
@@ -161,7 +161,7 @@ class PlanDriver:
     def _standing(self, number: int) -> StandingReply:
         serves = self._view.serves
         confirmed = self._rings.chain.confirmed.position if serves else (0, 0)
-        filled = self._plan_filling.filled if serves else (0, 0)
+        filled = self._plan_bootstrap.filled if serves else (0, 0)
         return StandingReply(number, confirmed, filled)
 
     def _judge(self, answers: dict[int, Any]) -> Waiting | None:

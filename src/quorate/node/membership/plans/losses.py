@@ -93,7 +93,7 @@ def _extent(
 ) -> Extent | None:
     """`views`: the placements as each region sees them."""
     partitions = range(views[0].ring.partitions)
-    emptied = [stopped.issuperset(views[0].of(partition, quorum.scheme).keepers) for partition in partitions]
+    emptied = [stopped.issuperset(views[0].of(partition, quorum.scheme).all_replicas) for partition in partitions]
     if any(emptied):
         return "all" if all(emptied) else "partitions"
     exposed = [_may_lose_writes(view, quorum, properties.strict, stopped) for view in views]

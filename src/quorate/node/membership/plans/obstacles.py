@@ -20,7 +20,7 @@ from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import pause
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.paxos.protocol import majority
 from quorate.node.membership.plans.advance import held_up_by
 from quorate.node.membership.plans.lost import removal
@@ -31,7 +31,7 @@ CONNECTING_MS: Final = 1_000.0
 LOOK_INTERVAL_MS: Final = 50.0
 
 
-async def no_majority(ports: Ports, peers: Peers, rings: RingKeeper) -> Failure | None:
+async def no_majority(ports: Ports, peers: Peers, rings: CurrentRing) -> Failure | None:
     """Why the members cannot decide on anything now; None if enough of them are connected, or are in a moment."""
     ends_ms = ports.clock.monotonic_ms() + CONNECTING_MS
     while True:
@@ -46,7 +46,7 @@ async def no_majority(ports: Ports, peers: Peers, rings: RingKeeper) -> Failure 
 
 
 def blocked_by(
-    view: ClusterView, peers: Peers, rings: RingKeeper, leavers_away: Collection[int], newcomers_are_late: bool
+    view: ClusterView, peers: Peers, rings: CurrentRing, leavers_away: Collection[int], newcomers_are_late: bool
 ) -> list[str]:
     """Who is missing for the plan under way, and the way out, in a sentence for each kind of members."""
     transition = view.ring.transition

@@ -33,10 +33,10 @@ from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import run
 from quorate.node.buckets.bucket_changes import changing
 from quorate.node.membership.candidates import Candidates, as_member
-from quorate.node.membership.current_ring import RingKeeper
+from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.advance import Quorum
-from quorate.node.membership.plans.bootstrap import PlanFilling
+from quorate.node.membership.plans.bootstrap import PlanBootstrap
 from quorate.node.membership.plans.driver import PlanDriver
 from quorate.node.membership.plans.losses import displacement_warnings, loss_warnings, losses
 from quorate.node.membership.plans.obstacles import blocked_by, no_majority, obstructs, removal_of
@@ -75,11 +75,11 @@ class Reconfiguration:
         ports: Ports,
         view: ClusterView,
         peers: Peers,
-        rings: RingKeeper,
+        rings: CurrentRing,
         decisions: RingDecisions,
         candidates: Candidates,
         gossip: GossipRounds,
-        plan_filling: PlanFilling,
+        plan_bootstrap: PlanBootstrap,
         plan_driver: PlanDriver,
         survey: TraceSurvey,
     ) -> None:
@@ -90,7 +90,7 @@ class Reconfiguration:
         self._decisions = decisions
         self._candidates = candidates
         self._gossip = gossip
-        self._plan_filling = plan_filling
+        self._plan_bootstrap = plan_bootstrap
         self._plan_driver = plan_driver
         self._survey = survey
 
@@ -454,7 +454,7 @@ class Reconfiguration:
 
     def report(self) -> dict[str, Any]:
         """This node about its part in the plan."""
-        return self._plan_filling.report()
+        return self._plan_bootstrap.report()
 
     def _row(self, member: Member, report: dict[str, Any] | None, newcomer: bool) -> dict[str, Any]:
         transition = self._view.ring.transition

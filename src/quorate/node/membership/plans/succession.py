@@ -79,7 +79,7 @@ def started(present: ClusterMetadata, plan: Plan, buckets: BucketTable) -> Clust
     begun = replace(wanted, ring=begin(present.ring, plan.id, plan.after, plan.stopped))
     check_regions(begun.ring.members)  # Those of both sides share the bits of a scheme.
     ring = connecting(start(present.ring, plan, staged=_has_sides(begun) or _changes_first(begun)))
-    return _filling_next_first(
+    return _bootstrap_next_first(
         replace(present, ring=ring, buckets=buckets, former=present.buckets if changes else None)
     )
 
@@ -90,7 +90,7 @@ def _changes_first(begun: ClusterMetadata) -> bool:
     return any(placements.changes_first(one.scheme) for one in quorums(begun))
 
 
-def _filling_next_first(begun: ClusterMetadata) -> ClusterMetadata:
+def _bootstrap_next_first(begun: ClusterMetadata) -> ClusterMetadata:
     """The plan stores this rule, because a plan that an old release began must end without it."""
     transition = begun.ring.transition
     if transition is None or not _changes_first(begun):
@@ -166,7 +166,7 @@ def _planned(present: ClusterMetadata, buckets: BucketTable, former: BucketTable
     planned = msgspec.msgpack.encode([ring.cluster_id, ring.version, buckets])
     plan = hashlib.sha256(planned).hexdigest()[:PLAN_ID_DIGITS]
     begun = begin(ring, plan, side_of(ring), [])
-    return _filling_next_first(replace(present, ring=begun, buckets=buckets, former=former))
+    return _bootstrap_next_first(replace(present, ring=begun, buckets=buckets, former=former))
 
 
 def advanced(present: ClusterMetadata, away: Collection[int] = (), wall_ms: int = 1) -> ClusterMetadata:
@@ -201,7 +201,7 @@ def check_succession(before: ClusterMetadata, after: ClusterMetadata) -> None:
     """Raise `CallerError` if n, r or w of a bucket change otherwise than by a plan from its beginning to its end: the
     proof in `advance.py` rests on it."""
     was, now = before.ring.transition, after.ring.transition
-    if freed := set(before.bucket_generations.closed or ()) - after.bucket_generations.buckets.keys():
+    if freed := set(before.bucket_epochs.closed or ()) - after.bucket_epochs.buckets.keys():
         # No member holds anything of these buckets, so there is nothing to move.
         kept = {name: one for name, one in before.buckets.buckets.items() if name not in freed}
         kept |= {name: one for name, one in after.buckets.buckets.items() if name in freed}

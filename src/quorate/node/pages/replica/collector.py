@@ -21,7 +21,7 @@ from quorate.base.keyspace import prefix_end
 from quorate.base.limits import KIB, PAGES_KEPT_MS, SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.hints.hint import hint_key, unpack_hint
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.versions.record_types import Record
@@ -50,9 +50,11 @@ _LOG_WAIT_MS: Final = 250
 class PageCollector:
     """Of one node. It does nothing until the node has pages."""
 
-    def __init__(self, ports: Ports, fence: Fence, load: Load, storage: Storage, transfer: PageTransfer) -> None:
+    def __init__(
+        self, ports: Ports, read_only_mode: ReadOnlyMode, load: Load, storage: Storage, transfer: PageTransfer
+    ) -> None:
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._load = load
         self._storage = storage
         self._store = storage.pages
@@ -78,7 +80,7 @@ class PageCollector:
             run(PageWriter(self._ports, self._store, self._held_roots, self._is_on).run(), lambda _: None)
 
     def _is_on(self) -> bool:
-        return not self._stopped and not self._fence.broken
+        return not self._stopped and not self._read_only_mode.broken
 
     async def _follow_writes(self) -> None:
         await pause(self._ports, _PAUSE_MS)
@@ -140,7 +142,7 @@ class PageCollector:
         """Raises `StorageError`, also for a damaged record: repair will probably need the same pages."""
         stored = self._storage.records.read(key, remember=False)
         roots = [] if stored is None else roots_in(stored[2])
-        for replica in list(self._storage.hints.by_home):
+        for replica in list(self._storage.hints.by_replica):
             hint = self._storage.commits.get_hint(hint_key(replica, key))
             if hint is not None:
                 roots += roots_in(unpack_hint(hint_key(replica, key), hint).body)

@@ -13,9 +13,9 @@ from quorate.net.messages import Status
 from quorate.net.waits import pause, run
 from quorate.node.pages.conflicts import Contest, telling, told_by_trees
 from quorate.node.pages.layout import roots_of
-from quorate.node.pages.replica.store import CONTESTED, PageStore
+from quorate.node.pages.replica.store import CONFLICT, PageStore
 
-_HOLDERS: Final = range(CONTESTED, CONTESTED - CONTESTS_MAX, -1)
+_HOLDERS: Final = range(CONFLICT, CONFLICT - CONTESTS_MAX, -1)
 
 
 class Contests:
@@ -38,7 +38,7 @@ class Contests:
     async def _told(self, contest: Contest, holder: int) -> Told | Status:
         store, key = self._store, contest.key
         steps = telling(store.of(key), contest)
-        store.hold(key, holder, roots_of(contest.merged.cells))
+        store.hold(key, holder, roots_of(contest.merged.elements))
         found: Told | Status
         try:
             while True:

@@ -11,7 +11,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.versions.write_rules import Rules
 from quorate.net.waits import pause, run
 from quorate.node.crdt.key_queues import WaitingRequest
-from quorate.node.pages.incremental_write import Rehearsal
+from quorate.node.pages.incremental_write import IncrementalWrite
 from quorate.node.pages.layout import roots_of
 from quorate.node.pages.long_writes import rehearsing
 from quorate.node.pages.page_set import PageSet
@@ -37,7 +37,7 @@ _Then = Callable[[Failure | None], None]
 def rehearse(
     coordinator: Coordinator,
     pages: PageSet,
-    rehearsal: Rehearsal,
+    rehearsal: IncrementalWrite,
     rules: Rules,
     one: WaitingRequest | None,
     then: _Then,
@@ -72,10 +72,10 @@ def rehearse(
 
 
 async def _rehearse(
-    coordinator: Coordinator, pages: PageSet, rehearsal: Rehearsal, rules: Rules, one: WaitingRequest | None
+    coordinator: Coordinator, pages: PageSet, rehearsal: IncrementalWrite, rules: Rules, one: WaitingRequest | None
 ) -> Failure | None:
     ports, base = coordinator.ports, rehearsal.base
-    base_roots = [] if base is None else roots_of(base.cells)
+    base_roots = [] if base is None else roots_of(base.elements)
     for roots in rehearsing(pages, base, rehearsal, rules, ports.options.page_fanout):
         if one is not None and (one.answered or ports.clock.monotonic_ms() > one.ends_ms):
             return _TOO_LATE

@@ -7,7 +7,15 @@ from collections.abc import Callable
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.new_versions import Coordinated, FirstRound, Redo
-from quorate.dynamo.versions.record import Cell, Cells, Context, Record, VersionVector, decode_record, encode_record
+from quorate.dynamo.versions.record import (
+    Context,
+    Element,
+    Elements,
+    Record,
+    VersionVector,
+    decode_record,
+    encode_record,
+)
 from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.storage import Storage
 from quorate.dynamo.versions.version_vectors import descends, join
@@ -40,7 +48,7 @@ class PagedPuts:
         if first is not None:
             return self._second_round(key, found, first, last_write_wins)
         record = found[0]
-        if record is None or not record.cells or not is_paged(record):
+        if record is None or not record.elements or not is_paged(record):
             return self._new_versions.coordinate(key, found, request, ttl_ms, last_write_wins, rules)
         return self._first_round(key, record, found, request, ttl_ms, last_write_wins, rules)
 
@@ -55,7 +63,7 @@ class PagedPuts:
             made = make(puts.unread(record, {} if context is None else context.clock))
             return _with_record(made, puts.with_trees_of(decode_record(made[1]), record))
         replaced = puts.replaced_by(record, context, lww)
-        has_marks = puts.sums_in(puts.trees_of(record)) or mark_trees.trees_in(record.cells)
+        has_marks = puts.sums_in(puts.trees_of(record)) or mark_trees.trees_in(record.elements)
         has_unread = context is not None and puts.unread_stand_ins(record, context.since)
         if descends(replaced, record.clock) and not has_marks and not has_unread:
             return make(record)
@@ -70,7 +78,7 @@ class PagedPuts:
         context: Context | None,
         make: Callable[[Record], Coordinated],
     ) -> Coordinated:
-        """`make` adds an event to an excerpt of `record`, and removes the cells that `replaced` covers."""
+        """`make` adds an event to an excerpt of `record`, and removes the elements that `replaced` covers."""
         since = 0 if context is None else context.since
         stored, members = puts.staying(pages, record, replaced, since), puts.unread_stand_ins(record, since)
         kept = stored
@@ -81,14 +89,14 @@ class PagedPuts:
         if context is not None:
             members += puts.for_totals(pages, record, kept, context)
 
-        def made_by(actor: int) -> tuple[Coordinated, Cells]:
+        def made_by(actor: int) -> tuple[Coordinated, Elements]:
             as_marks = puts.kept_as_marks(record, kept, actor)
             sums = puts.removed_sums(pages, record, replaced, actor, as_marks)
             marked = puts.for_marks(pages, record, kept, sums, () if context is None else context.marks)
             made = make(puts.excerpt_of(record, members + sums + marked))
             return made, puts.marks_after(record, decode_record(made[1]), as_marks, replaced)
 
-        # The put's own sums need no marks. It continues the actor in the marker, unless cells of that actor stay.
+        # The put's own sums need no marks. It continues the actor in the marker, unless elements of that actor stay.
         trees = puts.trees_of(record)
         has_sums = sum([foreign_sums(top, marker) for top in trees]) < puts.sums_in(trees)
         if has_sums and not any([writer[0] == marker for top in kept for writer in paged_in(top).writers]):  # noqa: C419
@@ -110,7 +118,7 @@ class PagedPuts:
             return versions.redo(key, found, outcome) if isinstance(outcome, Redo) else outcome
         pages, fanout = self._pages(key), layout.fanout_of(paged[0])
         if reset is not None:
-            here, sent = self._after(pages, here, reset), puts.with_members(sent, mark_trees.trees_in(sent.cells))
+            here, sent = self._after(pages, here, reset), puts.with_members(sent, mark_trees.trees_in(sent.elements))
         record, sent = _paged(pages, here, fanout), _paged(pages, sent, fanout)
         spared, seen = puts.trees_of(sent), join(sent.clock, told.clock)
         replaced = before_each(puts.stand_ins(sent, spared, {}), seen)
@@ -121,7 +129,7 @@ class PagedPuts:
         held = (None if found[0] is None else excerpt, found[1], found[2])
         outcome = versions.second_round(key, held, body, told, last_write_wins)
         if not isinstance(outcome, Redo):
-            return self._stored(pages, outcome, kept, mark_trees.synced_trees(record, sent, record.cells))
+            return self._stored(pages, outcome, kept, mark_trees.synced_trees(record, sent, record.elements))
         redo = outcome
         replaced = record.clock if redo.keeps is None else redo.keeps
         return self._replacing(
@@ -132,7 +140,7 @@ class PagedPuts:
         """`record` with the marks of `reset`, and only the members that stay. The merge marks their sums."""
         merged = self._store.synced(pages.key, record, reset)
         members = puts.trees_of(_paged(pages, merged, layout.fanout_of(reset)))
-        marks = mark_trees.synced_trees(record, Record({}, [], reset.cells), record.cells)
+        marks = mark_trees.synced_trees(record, Record({}, [], reset.elements), record.elements)
         return puts.with_members(record, (*marks, *members))
 
     def _pages(self, key: bytes) -> PageSet:
@@ -140,14 +148,14 @@ class PagedPuts:
         pages.selections = self._store.selections(key)
         return pages
 
-    def _stored(self, pages: PageSet, made: Coordinated, kept: list[Cell], marks: Cells) -> Coordinated:
+    def _stored(self, pages: PageSet, made: Coordinated, kept: list[Element], marks: Elements) -> Coordinated:
         record = puts.whole(pages, decode_record(made[1]), kept, marks)
         self._store.commit(pages, record)
         return _with_record(made, record)
 
 
 def _paged(pages: PageSet, record: Record, fanout: int) -> Record:
-    others, trees = layout.split(pages, record.cells, fanout)
+    others, trees = layout.split(pages, record.elements, fanout)
     return Record(record.clock, record.siblings, layout.joined(others, trees.values()))
 
 

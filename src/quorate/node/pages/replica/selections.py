@@ -13,7 +13,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX, PAGE_FETCHES_MAX
 from quorate.base.node_ports import Ports
-from quorate.dynamo.versions.record_types import Cell
+from quorate.dynamo.versions.record_types import Element
 from quorate.net.waits import pause, run
 from quorate.node.pages.layout import paged_in, roots_of
 from quorate.node.pages.long_edits import LongEdit
@@ -110,6 +110,6 @@ class Selector:
         self._store.save(pages, SELECTING, [*edit.roots, *sources])
         return top, edit.top
 
-    def _stored_roots(self, key: bytes, tops: Iterable[Cell | None]) -> list[bytes]:
+    def _stored_roots(self, key: bytes, tops: Iterable[Element | None]) -> list[bytes]:
         """A node that is no replica does not store the source of a selection."""
         return [root for top in tops if top is not None for root in roots_of((top,)) if self._store.keeps(key, root)]

@@ -60,7 +60,7 @@ _MERGED: Final = -2
 SELECTING: Final = -3
 _SELECTED: Final = -4
 """The same for selections."""
-CONTESTED: Final = -5
+CONFLICT: Final = -5
 """This holder and those below it: passes for the replies to contested puts."""
 
 
@@ -256,7 +256,7 @@ class PageStore:
 
     def require(self, key: bytes, record: Record) -> None:
         """Raise `PagesMissing` unless `record` can be stored."""
-        roots = roots_of(record.cells)
+        roots = roots_of(record.elements)
         self._require(key, roots)
         if roots:
             self._note_stored(key, roots)
@@ -279,7 +279,7 @@ class PageStore:
         """Raise `LongMerge` if a merge of `record` with this node's would hold up the node."""
         own = self.own_record(key)
         if own is not None and own != record and (key in self._merging or self._is_long(key, own, record)):
-            raise LongMerge(self.of(key), roots_of(record.cells), record)
+            raise LongMerge(self.of(key), roots_of(record.elements), record)
 
     def _is_long(self, key: bytes, own: Record, record: Record) -> bool:
         if not is_paged(own) and not is_paged(record):
@@ -409,7 +409,7 @@ class PageStore:
 
     def commit(self, pages: PageSet, record: Record) -> PagesPush | None:
         """Queue the pages that were made for `record`. Returns them for the nodes that are sent the record next."""
-        key, own = pages.key, roots_of(record.cells)
+        key, own = pages.key, roots_of(record.elements)
         roots = own + pages.shown
         if not roots:
             return None

@@ -26,7 +26,7 @@ from quorate.base.limits import (
     PAGES_TIMEOUT_MS,
 )
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.messages import WriteReply
 from quorate.dynamo.ring.view import ClusterView
@@ -56,9 +56,11 @@ _Fetch = tuple[Sequence[bytes], int, Callable[[bool], None], Record | None]
 class PageTransfer:
     """Of one node."""
 
-    def __init__(self, ports: Ports, fence: Fence, view: ClusterView, peers: Peers, store: PageStore) -> None:
+    def __init__(
+        self, ports: Ports, read_only_mode: ReadOnlyMode, view: ClusterView, peers: Peers, store: PageStore
+    ) -> None:
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._peers = peers
         self._store = store
@@ -154,7 +156,7 @@ class PageTransfer:
                 oldest = waiting[1]
                 del waiting[1]
                 oldest[2](False)
-        elif len(self._waiting) >= PAGE_FETCHES_MAX or self._fence.reason:
+        elif len(self._waiting) >= PAGE_FETCHES_MAX or self._read_only_mode.reason:
             done(False)
         else:
             self._waiting[key] = deque([(roots, member, done, merged)])
@@ -180,7 +182,7 @@ class PageTransfer:
             if not await self._fetch_trees(key, roots, self._sources(key, member), staged):
                 return False
             try:
-                if not self._fence.reason:
+                if not self._read_only_mode.reason:
                     self._store.take_early(key)
             except StorageError:
                 self._ports.count("records_not_repaired")  # The records that follow find their pages missing.
@@ -201,7 +203,7 @@ class PageTransfer:
                     found = {page: encoded for page in missing if (encoded := self._store.cached(page))}
                     found = found or await self._download(key, missing, roots, sources, PAGES_TIMEOUT_MS)
                     children = [child for encoded in found.values() for child in children_in(encoded)]
-                    if not found or not await complete(children) or self._fence.reason:
+                    if not found or not await complete(children) or self._read_only_mode.reason:
                         return False
                     self._put(key, found, children, staged)
             return True
@@ -225,7 +227,7 @@ class PageTransfer:
     def _sources(self, key: bytes, first: int) -> list[int]:
         """The members that may have pages of `key`."""
         placement = self._view.placement_of(key)
-        members = dict.fromkeys([first, *self._peers.in_order(placement.replicas), *placement.keepers])
+        members = dict.fromkeys([first, *self._peers.in_order(placement.replicas), *placement.all_replicas])
         return [one for one in members if one and one != self._ports.number and self._peers.connected(one)]
 
     async def _download(
@@ -254,8 +256,8 @@ class PageTransfer:
     def read(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
         if not isinstance(missing, LongSelection):
             run(self._read(missing.pages, missing.ids), reply)
-        elif self._fence.reason:  # A selection is stored.
-            reply(Failure("unavailable", f"this node is fenced: {self._fence.reason}"))
+        elif self._read_only_mode.reason:  # A selection is stored.
+            reply(Failure("unavailable", f"this node is fenced: {self._read_only_mode.reason}"))
         else:
             self._store.select(missing, reply)
 

@@ -74,8 +74,8 @@ class _NewTree:
 
     async def _save(self, roots: list[bytes], is_complete: bool) -> str:
         coordinator, key, holder = self._coordinator, self.pages.key, self.event[0]
-        if coordinator.fence.reason:
-            return f"this node is fenced: {coordinator.fence.reason}"
+        if coordinator.read_only_mode.reason:
+            return f"this node is fenced: {coordinator.read_only_mode.reason}"
         try:
             self._unoffered_bytes += coordinator.storage.pages.save(self.pages, holder, roots)
         except StorageError as error:
@@ -83,7 +83,7 @@ class _NewTree:
         await pause(coordinator.ports, 0)
         if self._unoffered_bytes >= (1 if is_complete else PAGES_REPLY_BYTES_MAX):
             self._unoffered_bytes = 0
-            peers, replicas = coordinator.peers, coordinator.view.placement_of(key).other_homes
+            peers, replicas = coordinator.peers, coordinator.view.placement_of(key).other_write_replicas
             asked = [one for one in replicas if one not in self._left_out and peers.usable(one)]
             found = await answers(peers, asked, lambda id_: PagesOffer(id_, key, roots, holder), _OFFER_TIMEOUT_MS)
             self._left_out += [one for one in asked if one not in found or found[one].status != Status.OK]

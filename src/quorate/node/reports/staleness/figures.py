@@ -18,7 +18,7 @@ from typing import Any
 from quorate.base.limits import STALENESS_PEER_SAMPLES_MIN
 from quorate.base.measures import QUANTILES
 from quorate.node.reports.staleness.one_way_latencies import LOWER_MS, Draw, Measured, RoundTrips, joined
-from quorate.node.reports.staleness.trials import TIMES_MS, Cell, Link, Trials
+from quorate.node.reports.staleness.trials import TIMES_MS, Element, Link, Trials
 
 FRESH_SHARES = {"p99": 0.99, "p999": 0.999, "p9999": 0.9999}
 RULE_OF_THREE = 3.0
@@ -59,7 +59,7 @@ def configurations(trials: Trials, r: int, w: int) -> list[dict[str, Any]]:
             "r": other_r,
             "w": other_w,
             "current": (other_r, other_w) == (r, w),
-            **_freshness(trials.cells.get((other_r, other_w)), n, trials.done),
+            **_freshness(trials.elements.get((other_r, other_w)), n, trials.done),
             "read_wait_ms": read_waits[other_r - 1],
             "write_wait_ms": write_waits[other_w - 1],
         }
@@ -73,9 +73,9 @@ def resolution(trials: Trials, measurements: int) -> float:
     return round(RULE_OF_THREE / max(1, min(trials.done, measurements)), 6)
 
 
-def _freshness(cell: Cell | None, n: int, trials: int) -> dict[str, Any]:
-    """`cell`: None where quorums overlap."""
-    if cell is None:
+def _freshness(element: Element | None, n: int, trials: int) -> dict[str, Any]:
+    """`element`: None where quorums overlap."""
+    if element is None:
         sure = [1.0] * len(TIMES_MS)
         return {
             "certain": True,
@@ -83,9 +83,9 @@ def _freshness(cell: Cell | None, n: int, trials: int) -> dict[str, Any]:
             "fresh_elsewhere": sure,
             "fresh_within_ms": dict.fromkeys(FRESH_SHARES, 0.0),
         }
-    elsewhere = [seen / trials for seen in list(accumulate(cell.by_time))[: len(TIMES_MS)]]
+    elsewhere = [seen / trials for seen in list(accumulate(element.by_time))[: len(TIMES_MS)]]
     # One read in n comes to the coordinator of the write, and sees it.
-    within = {name: _time_of(cell.lags, 1.0 - (1.0 - share) * n / (n - 1)) for name, share in FRESH_SHARES.items()}
+    within = {name: _time_of(element.lags, 1.0 - (1.0 - share) * n / (n - 1)) for name, share in FRESH_SHARES.items()}
     return {
         "certain": False,
         "fresh": [round((1.0 + (n - 1) * share) / n, 6) for share in elsewhere],

@@ -31,12 +31,12 @@ from quorate.base.limits import (
     STALENESS_WAITING_MAX,
 )
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import Fence
+from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.view import BucketView, ClusterView
 from quorate.dynamo.versions.storage import Storage
 from quorate.net.waits import Wait, pause, run
-from quorate.node.regions.replication import FarCopies
+from quorate.node.regions.replication import CrossRegionReplication
 from quorate.node.reports.region_lag import RegionLag
 from quorate.node.reports.staleness.figures import configurations, links_of, resolution
 from quorate.node.reports.staleness.one_way_latencies import Draw, Measured
@@ -63,14 +63,20 @@ class Staleness:
     """Answers `node.store.Store.staleness`."""
 
     def __init__(
-        self, ports: Ports, fence: Fence, view: ClusterView, peers: Peers, storage: Storage, far_copies: FarCopies
+        self,
+        ports: Ports,
+        read_only_mode: ReadOnlyMode,
+        view: ClusterView,
+        peers: Peers,
+        storage: Storage,
+        cross_region: CrossRegionReplication,
     ) -> None:
         self._ports = ports
-        self._fence = fence
+        self._read_only_mode = read_only_mode
         self._view = view
         self._peers = peers
         self._storage = storage
-        self._region_lag = RegionLag(ports, view, peers, far_copies, storage.hints)
+        self._region_lag = RegionLag(ports, view, peers, cross_region, storage.hints)
         self._kept: dict[_Kind, _Computed] = {}
         self._waiting: list[tuple[bytes, Reply]] = []
         self._running = False
@@ -154,7 +160,7 @@ class Staleness:
             return f"not enough measurements yet ({measured.write_count} of {STALENESS_SAMPLES_MIN})"
         commits = await self._time_commits(view.synced)
         if not commits:
-            return f"this node takes no writes: {self._fence.reason}"
+            return f"this node takes no writes: {self._read_only_mode.reason}"
         links = links_of(measured, peers)
         trials = Trials(_evenly(commits), [[links[peer] for peer in group] for group in groups], self._ports.rng.random)
         slice_trials = max(1, STALENESS_SLICE_REPLICAS // trials.replicas)

@@ -60,7 +60,7 @@ def lags(
     return [[seen - answered for seen in seen_from] for answered in sorted([commit_ms, *acknowledged_ms])]
 
 
-class Cell:
+class Element:
     """What the trials have come to for one R and W whose quorums need not overlap."""
 
     __slots__ = ("by_time", "lags")
@@ -90,7 +90,7 @@ class Trials:
         assert all(len(group) == self.others for group in groups)
         self.replicas = n = self.others + 1
         self.done = 0
-        self.cells = {(r, w): Cell() for r in range(1, n + 1) for w in range(1, n + 1) if r + w <= n}
+        self.elements = {(r, w): Element() for r in range(1, n + 1) for w in range(1, n + 1) if r + w <= n}
         self.write_waits = [[0] * BUCKETS for _ in range(n)]
         """By w - 1: how long puts wait for their acknowledgements."""
         self.read_waits = [[0] * BUCKETS for _ in range(n)]
@@ -127,8 +127,8 @@ class Trials:
             read_away = group[order[0] if place < 0 else place].read_away
             arrives_ms.append(0.0 if read_away is None else read_away(random()))
         found = lags(commit_ms, visible_in_order, acknowledged_ms, arrives_ms)
-        for (r, w), cell in self.cells.items():
-            cell.add(found[w - 1][r - 1])
+        for (r, w), element in self.elements.items():
+            element.add(found[w - 1][r - 1])
 
     def _order(self) -> list[int]:
         """The other replicas, shuffled."""

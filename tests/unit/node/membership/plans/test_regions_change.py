@@ -11,7 +11,7 @@ from quorate.node.store import MembershipChange
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.settings.reloading import Reloading
 from tests.property.transition_model import member
-from tests.unit.filling_cluster import set_bucket
+from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
 JOIN = MembershipChange("join", region="us")

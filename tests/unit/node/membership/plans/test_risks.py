@@ -13,7 +13,7 @@ from quorate.node.membership.plans.risks import RISKS_MAX, refused_for_good, ris
 from quorate.node.membership.plans.succession import advanced, with_buckets, with_changes
 from quorate.node.store import Admin
 from tests.property.transition_model import member
-from tests.unit.filling_cluster import come_back_empty, stocked
+from tests.unit.bootstrap_cluster import come_back_empty, stocked
 
 
 def cluster(hosts: str, table: BucketTable) -> ClusterMetadata:

@@ -44,7 +44,7 @@ def held(cluster: SmallCluster, node: int = 1, key: bytes = b"k") -> Any:
     assert isinstance(result, GetResult), result
     if result.collection is not None:
         assert not result.siblings
-        return dict(values(result.collection.cells))
+        return dict(values(result.collection.elements))
     return result.siblings[0].value if result.siblings else None
 
 

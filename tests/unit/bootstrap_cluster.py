@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.requests import PutResult
-from quorate.dynamo.repair.bootstrap import FILLING_KEY
+from quorate.dynamo.repair.bootstrap import BOOTSTRAP_KEY
 from tests.unit.small_cluster import SmallCluster
 
 KEYS = [b"k%d" % index for index in range(20)]
@@ -19,7 +19,7 @@ def stocked(size: int = 3, **more: object) -> SmallCluster:
 
 
 def filled(cluster: SmallCluster, number: int) -> bool:
-    return not cluster.nodes[number].filling.partitions
+    return not cluster.nodes[number].bootstrap.partitions
 
 
 def come_back_empty(cluster: SmallCluster, number: int) -> None:
@@ -30,7 +30,7 @@ def come_back_empty(cluster: SmallCluster, number: int) -> None:
 
 def noted(cluster: SmallCluster, number: int) -> bool:
     """Does the disk say that the node is being filled?"""
-    return (Space.META, FILLING_KEY) in cluster.engines[number].data
+    return (Space.META, BOOTSTRAP_KEY) in cluster.engines[number].data
 
 
 def until_filled(cluster: SmallCluster, number: int, limit_ms: float = 20_000) -> float:
@@ -67,4 +67,4 @@ def fill_disks(cluster: SmallCluster, *numbers: int) -> None:
     for number in numbers:
         cluster.engines[number].free = 0.01
     cluster.world.run(3_000)
-    assert all(cluster.nodes[number].fence.reason for number in numbers)
+    assert all(cluster.nodes[number].read_only_mode.reason for number in numbers)

@@ -1,6 +1,6 @@
-"""Single cells of a typed value: a hash's field, a set's or sorted set's member, and the number under a key.
+"""Single elements of a typed value: a hash's field, a set's or sorted set's member, and the number under a key.
 
-Changes of different cells never conflict, so they need no context. What was added to a number may count twice if an
+Changes of different elements never conflict, so they need no context. What was added to a number may count twice if an
 unanswered request is repeated.
 """
 
@@ -20,8 +20,8 @@ from quorate.base.numbers import NUMBER_BYTES_MAX, Number, number_of, text_of
 from quorate.data import paged_reads
 from quorate.data.lifetimes import BUCKET, expiry_after
 from quorate.data.session import Operation, Session
-from quorate.data.types import cells, counters, hashes, sorted_sets
-from quorate.dynamo.versions.record_types import Cells, CellValue
+from quorate.data.types import counters, elements, hashes, sorted_sets
+from quorate.dynamo.versions.record_types import Elements, ElementValue
 from quorate.node.crdt.elements import COUNTER, HASH, SET, SORTED_SET, score_of, value_of, wrong_type
 
 TYPES: Final = {"hash": HASH, "set": SET, "sorted-set": SORTED_SET}
@@ -29,11 +29,11 @@ _TEXT_TYPE: Final = "text/plain; charset=utf-8"
 
 
 async def get_cell(call: Call) -> web.StreamResponse:
-    async def read(session: Session) -> tuple[bytes, Cells]:
+    async def read(session: Session) -> tuple[bytes, Elements]:
         result = await session.get(call.key)
         if result.collection is None:
             return COUNTER if result.siblings else _kind(call), ()
-        kind = result.collection.cells[0].name[:1]
+        kind = result.collection.elements[0].name[:1]
         return kind, await paged_reads.look(session, call.key, result, lambda one: one.named(kind + call.path["cell"]))
 
     kind, found = await call.perform(read)
@@ -53,7 +53,7 @@ async def get_cell(call: Call) -> web.StreamResponse:
 async def put_cell(call: Call) -> web.StreamResponse:
     kind = _kind(call)
     body = await read_body(call, call.server.value_bytes_max)
-    value: CellValue = body
+    value: ElementValue = body
     if kind == SET:
         if body:
             raise Problem("bad-request", "members of a set have no value: send an empty body, or ?type=hash")
@@ -61,13 +61,15 @@ async def put_cell(call: Call) -> web.StreamResponse:
     elif kind == SORTED_SET:
         value = score_of(float(_number(body)))
     member = (call.path["cell"], value)
-    await _write(call, lambda session, expiry_ms: cells.assign(session, call.key, kind, [member], expiry_ms=expiry_ms))
+    await _write(
+        call, lambda session, expiry_ms: elements.assign(session, call.key, kind, [member], expiry_ms=expiry_ms)
+    )
     return web.Response(status=204)
 
 
 async def delete_cell(call: Call) -> web.StreamResponse:
     kind, member = _kind(call), call.path["cell"]
-    await _write(call, lambda session, expiry_ms: cells.remove(session, call.key, kind, [member], expiry_ms))
+    await _write(call, lambda session, expiry_ms: elements.remove(session, call.key, kind, [member], expiry_ms))
     return web.Response(status=204)
 
 
@@ -76,7 +78,7 @@ async def add_to_cell(call: Call) -> web.StreamResponse:
     if kind == SET:
         raise Problem("bad-request", "members of a set have no number: choose ?type=hash or ?type=sorted-set")
     key, member, amount = call.key, call.path["cell"], await _amount(call)
-    total: CellValue
+    total: ElementValue
     if kind == HASH:
         total = await _write(call, lambda session, expiry_ms: hashes.add(session, key, member, amount, expiry_ms))
     else:
@@ -114,8 +116,8 @@ def _number(body: bytes) -> Number:
     return number
 
 
-async def _answer(call: Call, value: CellValue) -> web.StreamResponse:
-    """A cell's value as it is, and a number as text."""
+async def _answer(call: Call, value: ElementValue) -> web.StreamResponse:
+    """An element's value as it is, and a number as text."""
     body = _text_of_number(value) if isinstance(value, int | float) else value or b""
     headers = CIMultiDict(SAFE_HEADERS)
     headers["Content-Type"] = _TEXT_TYPE if _is_text(body) else CONTENT_TYPE_DEFAULT

@@ -1,6 +1,7 @@
-"""What all collections share: reading and changing cells. `node.crdt.elements` explains how cells make up a value.
+"""What all collections share: reading and changing elements. `node.crdt.elements` explains how elements make up a
+value.
 
-`kind` is a type from `node.crdt.elements`, such as `HASH`. A *member* is the name of a cell without that prefix.
+`kind` is a type from `node.crdt.elements`, such as `HASH`. A *member* is the name of an element without that prefix.
 """
 
 from __future__ import annotations
@@ -13,14 +14,20 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.base.limits import CELLS_BYTES_MAX, CELLS_MAX, CHANGES_MAX, COLLECTION_READ_BYTES_MAX, COMMAND_BYTES_MAX
+from quorate.base.limits import (
+    CHANGES_MAX,
+    COLLECTION_READ_BYTES_MAX,
+    COMMAND_BYTES_MAX,
+    ELEMENTS_BYTES_MAX,
+    ELEMENTS_MAX,
+)
 from quorate.data import built_trees, paged_reads, slices
-from quorate.data.keys import Key, check_cell_name
+from quorate.data.keys import Key, check_element_name
 from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Failed, Session, size_of
 from quorate.data.transactions import many_keys
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
-from quorate.dynamo.versions.record_types import Cells, CellValue
+from quorate.dynamo.versions.record_types import Elements, ElementValue
 from quorate.node.crdt.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change, Outcome, Outcomes
 from quorate.node.crdt.elements import COUNTER, EXPIRY, value_of, values
 from quorate.node.pages import layout
@@ -30,19 +37,19 @@ T = TypeVar("T")
 
 WRONG_TYPE: Final = Failure("wrong type", "Operation against a key holding the wrong kind of value")
 
-Member = tuple[bytes, CellValue]
+Member = tuple[bytes, ElementValue]
 """A member and its value."""
 
 _LOOKUPS_PER_TURN: Final = 256
 """Each may read a page of its own."""
-_SAMPLED_MAX: Final = COLLECTION_READ_BYTES_MAX // layout.CELL_BYTES
+_SAMPLED_MAX: Final = COLLECTION_READ_BYTES_MAX // layout.ELEMENT_BYTES
 
 # Reading.
 
 
 def check_type(found: GetResult, kinds: bytes) -> None:
     """The key must be absent or have one of these types. `COUNTER` stands for strings."""
-    if found.found and (COUNTER if found.collection is None else found.collection.cells[0].name[:1]) not in kinds:
+    if found.found and (COUNTER if found.collection is None else found.collection.elements[0].name[:1]) not in kinds:
         raise Failed(WRONG_TYPE)
 
 
@@ -65,8 +72,8 @@ async def members_of(session: Session, key: Key, kinds: bytes, before_write: boo
     return paged_reads.members_in(session, key, found)
 
 
-async def read(session: Session, key: Key, kind: bytes, convert: Callable[[Cells], Iterable[T]]) -> list[T]:
-    """What `convert` makes of all cells. It gets some members at a time. Prefer `look`."""
+async def read(session: Session, key: Key, kind: bytes, convert: Callable[[Elements], Iterable[T]]) -> list[T]:
+    """What `convert` makes of all elements. It gets some members at a time. Prefer `look`."""
     found: list[T] = []
     members = await members_of(session, key, kind)
     await paged_reads.each_part(session, members, lambda part: found.extend(convert(part)))
@@ -95,9 +102,9 @@ async def get_all(session: Session, keys: Sequence[Key], kinds: bytes) -> list[G
     return [results[key] for key in keys]
 
 
-async def read_all(session: Session, keys: Sequence[Key], kind: bytes) -> list[Cells]:
-    """The cells of each key, for a type that is never paged."""
-    return [() if one.collection is None else one.collection.cells for one in await get_all(session, keys, kind)]
+async def read_all(session: Session, keys: Sequence[Key], kind: bytes) -> list[Elements]:
+    """The elements of each key, for a type that is never paged."""
+    return [() if one.collection is None else one.collection.elements for one in await get_all(session, keys, kind)]
 
 
 async def count(session: Session, key: Key, kind: bytes) -> int:
@@ -106,8 +113,8 @@ async def count(session: Session, key: Key, kind: bytes) -> int:
 
 async def named(
     session: Session, key: Key, kind: bytes, members: Sequence[bytes], before_write: bool = False
-) -> list[Cells]:
-    """The cells of each of these members."""
+) -> list[Elements]:
+    """The elements of each of these members."""
     names = [kind + member for member in members]
     if len(names) <= _LOOKUPS_PER_TURN:
         return await look(session, key, kind, lambda found: found.all_named(names), before_write)
@@ -116,13 +123,13 @@ async def named(
 
 
 async def _look_up(
-    session: Session, found: Members, count: int, read: Callable[[int, int], list[Cells]]
-) -> list[Cells]:
+    session: Session, found: Members, count: int, read: Callable[[int, int], list[Elements]]
+) -> list[Elements]:
     """`paged_reads.in_parts` for members that may lie far apart."""
 
-    def size_of_part(part: Sequence[Cells]) -> int:
-        cells = [cell for member in part for cell in member] if isinstance(found, PagedMembers) else []
-        return layout.size_of(cells) - layout.CELL_BYTES * len(cells)
+    def size_of_part(part: Sequence[Elements]) -> int:
+        elements = [element for member in part for element in member] if isinstance(found, PagedMembers) else []
+        return layout.size_of(elements) - layout.ELEMENT_BYTES * len(elements)
 
     step = min(_LOOKUPS_PER_TURN, found.chunk_members())
     return await paged_reads.in_parts(session, range(count), step, read, size_of_part)
@@ -149,9 +156,9 @@ async def random_members(
     ordered: list[int] = await slices.in_order(session, places.copy() if count > 0 else list(dict.fromkeys(places)))
     chosen: dict[int, Member] = {}
 
-    def read(begin: int, end: int) -> list[Cells]:
+    def read(begin: int, end: int) -> list[Elements]:
         part = {at: found.slice(at, at + 1) for at in ordered[begin:end]}
-        chosen.update({at: (cells[0].name[1:], value_of(cells)) for at, cells in part.items()})
+        chosen.update({at: (elements[0].name[1:], value_of(elements)) for at, elements in part.items()})
         return list(part.values())
 
     await slices.converted(session, await _look_up(session, found, len(ordered), read), len)
@@ -162,13 +169,13 @@ def _seed(session: Session) -> float:
     return (session.database.random if session.workspace is None else session.workspace.random)()
 
 
-def sampler(session: Session) -> Callable[[Members, int], list[Cells]]:
+def sampler(session: Session) -> Callable[[Members, int], list[Elements]]:
     """A function that chooses as `random_members` does. It chooses the same each time, so a `look` can repeat it."""
     seed = _seed(session)
 
-    def choose(members: Members, count: int) -> list[Cells]:
+    def choose(members: Members, count: int) -> list[Elements]:
         places = list(_random_places(seed, len(members), count))
-        found: dict[int, Cells] = {}
+        found: dict[int, Elements] = {}
         size_bytes = 0
         for place in sorted(set(places)):
             found[place] = members.slice(place, place + 1)
@@ -197,17 +204,17 @@ def _random_places(seed: float, size: int, count: int) -> Iterator[int]:
                 moved[other] = moved.pop(place, place)
 
 
-async def page(session: Session, key: Key, kind: bytes, after: bytes, count: int) -> tuple[Cells, bytes]:
-    """The cells of `count` members that follow the name `after`, and the `after` of the next page (empty: none).
+async def page(session: Session, key: Key, kind: bytes, after: bytes, count: int) -> tuple[Elements, bytes]:
+    """The elements of `count` members that follow the name `after`, and the `after` of the next page (empty: none).
 
     A member that exists from the first page to the last is found exactly once.
     """
 
-    def reader(members: Members) -> tuple[Cells, bytes]:
+    def reader(members: Members) -> tuple[Elements, bytes]:
         begin = members.index(after + b"\0") if after else 0
         end = begin + min(count, members.chunk_members())
-        cells = members.slice(begin, end)
-        return cells, cells[-1].name if end < len(members) else b""
+        elements = members.slice(begin, end)
+        return elements, elements[-1].name if end < len(members) else b""
 
     return await look(session, key, kind, reader)
 
@@ -235,9 +242,9 @@ async def remove(session: Session, key: Key, kind: bytes, members: Iterable[byte
 
 
 async def add(
-    session: Session, key: Key, name: bytes, amount: CellValue, conditions: int = ALWAYS, expiry_ms: int = BUCKET
+    session: Session, key: Key, name: bytes, amount: ElementValue, conditions: int = ALWAYS, expiry_ms: int = BUCKET
 ) -> Outcome:
-    """Add to the number in a cell. Returns the sum, as `node.crdt.changes.ADD` describes."""
+    """Add to the number in an element. Returns the sum, as `node.crdt.changes.ADD` describes."""
     return (await change(session, key, [Change(ADD, name, amount, conditions)], expiry_ms))[0]
 
 
@@ -246,8 +253,8 @@ async def replace(session: Session, key: Key, kind: bytes, members: list[Member]
     count = len(members)
     if builder := built_trees.builder_for(session, count):
         changes = (await built_trees.of_members(session, builder, key, kind, members)).changes()
-    elif count > CELLS_MAX:
-        raise CallerError(f"one command writes at most {CELLS_MAX} members, and the result has {count}")
+    elif count > ELEMENTS_MAX:
+        raise CallerError(f"one command writes at most {ELEMENTS_MAX} members, and the result has {count}")
     else:
         changes = (*DELETE, *[Change(ASSIGN, kind + member, value) for member, value in members])
         _check_size(changes)
@@ -272,10 +279,12 @@ async def change(session: Session, key: Key, changes: Sequence[Change], expiry_m
 
 def _check_size(changes: Sequence[Change]) -> None:
     if len(changes) > CHANGES_MAX:
-        raise CallerError(f"one command changes at most {CELLS_MAX} members, and these are {len(changes)}")
+        raise CallerError(f"one command changes at most {ELEMENTS_MAX} members, and these are {len(changes)}")
     size = 0
     for one in changes:
-        check_cell_name(len(one.name) - 1)
+        check_element_name(len(one.name) - 1)
         size += len(one.name) + (len(one.value) if isinstance(one.value, bytes) else 0)
-    if size > CELLS_BYTES_MAX:
-        raise CallerError(f"one command writes at most {CELLS_BYTES_MAX} bytes of a collection, and these are {size}")
+    if size > ELEMENTS_BYTES_MAX:
+        raise CallerError(
+            f"one command writes at most {ELEMENTS_BYTES_MAX} bytes of a collection, and these are {size}"
+        )

@@ -13,15 +13,15 @@ from itertools import permutations
 import pytest
 
 from quorate.base.errors import CallerError
-from quorate.base.limits import CELLS_BYTES_MAX
+from quorate.base.limits import ELEMENTS_BYTES_MAX
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.context import decode_context, encode_context
-from quorate.dynamo.versions.dotted_version_vectors import change_lifetime, context_of, sync, update
+from quorate.dynamo.versions.dotted_version_vectors import change_expiry, context_of, sync, update
 from quorate.dynamo.versions.record import (
     TOMBSTONE,
     VALUE,
-    Cell,
     Context,
+    Element,
     Record,
     Sibling,
     check,
@@ -37,10 +37,10 @@ from quorate.node.crdt.sums import (
     MARKS_KEPT_MS,
     OLD_MARKS_MAX,
     REPAIR_MS,
-    mark_cells,
+    mark_elements,
     with_marks,
 )
-from quorate.node.crdt.writes import CellWrite
+from quorate.node.crdt.writes import ElementWrite
 from quorate.node.store import got
 from quorate.node.tombstones.rules import collected
 from tests.sampling import first_of
@@ -75,7 +75,7 @@ Known = frozenset[Event]
 
 def totals(found: GetResult) -> dict[bytes, int]:
     if found.collection is not None:
-        return {HASH + name: int(value or 0) for name, value in values(found.collection.cells)}
+        return {HASH + name: int(value or 0) for name, value in values(found.collection.elements)}
     return {COUNTER: int(found.siblings[-1].value)} if found.siblings else {}
 
 
@@ -97,7 +97,7 @@ class Replica:
         return got(self.record, 1, now_ms)
 
     def write(self, now_ms: int, *changes: Change) -> bool:
-        write = CellWrite(self.record, self.actor, self.time(now_ms), now_ms, self.rules)
+        write = ElementWrite(self.record, self.actor, self.time(now_ms), now_ms, self.rules)
         write.apply(changes)
         self.record = write.result()
         return write.changed
@@ -107,14 +107,14 @@ class Replica:
         self.actor += 1
         time = max(self.time(now_ms), seen.time + 1)
         new = update(self.record, seen, self.actor, time, b"0", "", kind, 0, 0)
-        cells = with_marks(self.record.cells, new.cells, seen.marks, (self.actor, new.clock[self.actor]), time)
-        self.record = Record(new.clock, new.siblings, cells)
+        elements = with_marks(self.record.elements, new.elements, seen.marks, (self.actor, new.clock[self.actor]), time)
+        self.record = Record(new.clock, new.siblings, elements)
 
     def set_lifetime(self, now_ms: int, expiry_ms: int) -> None:
-        if has_names(self.record.cells):
+        if has_names(self.record.elements):
             self.write(now_ms, Change(ASSIGN, EXPIRY, expiry_ms, IF_KEY_PRESENT))
         else:
-            self.record = change_lifetime(self.record, expiry_ms, now_ms, self.rules.ttl_ms > 0)
+            self.record = change_expiry(self.record, expiry_ms, now_ms, self.rules.ttl_ms > 0)
 
 
 class History:
@@ -134,13 +134,13 @@ class History:
 
     def begin_with_old_record(self, replica: Replica) -> None:
         """Two increments, in the form that the second release stored: without generations, runs or marks."""
-        totals: dict[bytes, Cell] = {}
+        totals: dict[bytes, Element] = {}
         for counter, amount in ((1, 1), (65, 4)):
             name, event = self.rng.choice(self.names), (replica.actor, counter, replica.time(self.now_ms))
-            totals[name] = Cell(name, *event, amount + (totals[name].value if name in totals else 0))
-            lifetime = [Cell(EXPIRY, *event, -(self.now_ms + replica.rules.ttl_ms))] if replica.rules.ttl_ms else []
-            cells = (Cell(b"", *event, None), *lifetime, *[totals[one] for one in sorted(totals)])
-            replica.record = Record({replica.actor: counter}, [], cells)
+            totals[name] = Element(name, *event, amount + (totals[name].value if name in totals else 0))
+            lifetime = [Element(EXPIRY, *event, -(self.now_ms + replica.rules.ttl_ms))] if replica.rules.ttl_ms else []
+            elements = (Element(b"", *event, None), *lifetime, *[totals[one] for one in sorted(totals)])
+            replica.record = Record({replica.actor: counter}, [], elements)
             self.increments += 1
             self.note(replica, name=name, amount=amount)
 
@@ -297,7 +297,7 @@ def test_a_counter_that_is_drained_elsewhere_and_expires_again_and_again_stays_s
             there.record = sync(there.record, here.record)
             there.write(now_ms, Change(EXCHANGE, b"", b"0"))
             here.record = sync(here.record, there.record)
-        assert len(here.record.cells) + len(here.record.siblings) <= 100
+        assert len(here.record.elements) + len(here.record.siblings) <= 100
 
 
 @pytest.mark.parametrize("writers", first_of([2, 1]))
@@ -306,7 +306,7 @@ def test_a_counter_that_is_drained_elsewhere_and_expires_again_and_again_stays_s
     [pytest.param(10, 370, marks=pytest.mark.extended), (100, 60), (1_000, 30), (60_000, 5)],
 )
 @pytest.mark.extended
-def test_a_rate_limiter_stays_small(lifetime_ms: int, cells_max: int, writers: int) -> None:
+def test_a_rate_limiter_stays_small(lifetime_ms: int, elements_max: int, writers: int) -> None:
     replicas = [Replica(number + 1, Rules()) for number in range(writers)]
     for step in range(1, 600):
         now_ms, copies = 100_000 + step * lifetime_ms, [replica.record for replica in replicas]
@@ -314,7 +314,7 @@ def test_a_rate_limiter_stays_small(lifetime_ms: int, cells_max: int, writers: i
             replica.record = sync(replica.record, copies[step % writers])
             replica.write(now_ms, Change(ADD, COUNTER, 1), Change(ASSIGN, EXPIRY, now_ms + lifetime_ms))
             assert totals(replica.read(now_ms)) == {COUNTER: 1}
-            assert len(replica.record.cells) <= cells_max * writers
+            assert len(replica.record.elements) <= elements_max * writers
     check(replicas[0].record)
 
 
@@ -350,7 +350,7 @@ def test_a_long_partition_keeps_the_generation_that_the_other_side_knows_and_few
     there.set_lifetime(1_002, 0)
     for now_ms in range(1_010, 10_000, 10):
         here.write(now_ms, Change(ADD, FIELDS[1], 1), Change(ASSIGN, EXPIRY, now_ms + 5))
-        assert len(here.record.cells) < 520
+        assert len(here.record.elements) < 520
     assert totals(got(sync(here.record, there.record), 1, 7_000))[FIELDS[0]] == 1
 
 
@@ -363,7 +363,7 @@ def test_only_a_few_old_marks_stay_once_all_replicas_are_repaired(other: str) ->
     here.record = gone.record
     here.write(1_001, *[Change(ASSIGN, field, b"0") for field in fields])
     here.write(1_002 + MARKS_KEPT_MS, Change(ADD, FIELDS[0], 1))
-    assert len(mark_cells(here.record.cells)) == (OLD_MARKS_MAX if other == "repaired" else len(fields))
+    assert len(mark_elements(here.record.elements)) == (OLD_MARKS_MAX if other == "repaired" else len(fields))
 
 
 def test_old_marks_stay_while_readers_need_them() -> None:
@@ -381,7 +381,7 @@ def test_old_marks_stay_while_readers_need_them() -> None:
 def with_too_many_counters() -> tuple[Replica, Replica, list[bytes]]:
     """Two replicas of a hash whose marks would not fit, and its fields. The first has increased each to 50."""
     there, here = Replica(1, Rules()), Replica(2, Rules())
-    fields = [HASH + b"%d" % number + b"." * 9_000 for number in range(CELLS_BYTES_MAX // 9_060)]
+    fields = [HASH + b"%d" % number + b"." * 9_000 for number in range(ELEMENTS_BYTES_MAX // 9_060)]
     there.write(1_000, *[Change(ADD, field, 50) for field in fields])
     here.record = there.record
     return there, here, fields
@@ -456,11 +456,11 @@ def test_a_reset_stays_exact_however_late_the_other_side_returns() -> None:
 
 def test_increments_that_the_second_release_gave_the_buckets_ttl_last_as_long_as_their_string() -> None:
     time = 1_000 << 16
-    cells = tuple(
-        Cell(name, 1, 257, time + 1, value) for name, value in ((b"", None), (EXPIRY, -2_000), (COUNTER, -70))
+    elements = tuple(
+        Element(name, 1, 257, time + 1, value) for name, value in ((b"", None), (EXPIRY, -2_000), (COUNTER, -70))
     )
     here = Replica(2, Rules(1_000))
-    here.record = Record({1: 257}, [Sibling(1, 1, time, b"100")], cells)
+    here.record = Record({1: 257}, [Sibling(1, 1, time, b"100")], elements)
     assert [(one.value, one.expiry_ms) for one in got(here.record, 1, 5_000).siblings] == [(b"30", 0)]
     here.write(5_000, Change(ADD, COUNTER, 1))
     assert [(one.value, one.expiry_ms) for one in got(here.record, 1, 50_000).siblings] == [(b"31", 0)]

@@ -1,4 +1,4 @@
-"""A simulated client of counters, hashes and sets, and what must come of its writes (check "cells").
+"""A simulated client of counters, hashes and sets, and what must come of its writes (check "elements").
 
 It takes no part in plain values. Each client adds a power of 1,000 of its own to the counters, so that a sum shows how
 often each client's increments are in it. Collections are judged name by name: an acknowledged add stays if every remove
@@ -21,10 +21,10 @@ from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, Pu
 from quorate.dynamo.versions.record import Record
 from quorate.node import store
 from quorate.node.crdt.changes import ADD, ADDED, ASSIGN, CLEAR, REMOVE, Change
-from quorate.node.crdt.elements import COUNTER, HASH, SET, cells_of_type, values
+from quorate.node.crdt.elements import COUNTER, HASH, SET, elements_of_type, values
 from quorate.node.store import KeysRequest
 from quorate_testing.sim.history import History, Violation
-from quorate_testing.sim.pages import with_all_cells
+from quorate_testing.sim.pages import with_all_elements
 from quorate_testing.sim.random_streams import SeededRng
 
 if TYPE_CHECKING:
@@ -32,12 +32,12 @@ if TYPE_CHECKING:
     from quorate_testing.sim.history import WriteEntry
     from quorate_testing.sim.workload import Attempt, Workload
 
-BUCKET_CELLS: Final = b"tallies"
+BUCKET_ELEMENTS: Final = b"tallies"
 COUNTERS: Final = {b"count": COUNTER, b"counts": HASH + b"n"}
-"""Key → the cell that is incremented: a string, and a field of a hash."""
+"""Key → the element that is incremented: a string, and a field of a hash."""
 COLLECTIONS: Final = {b"set": SET, b"hash": HASH}
 KEYS: Final = (*COUNTERS, *COLLECTIONS)
-NAMES: Final = [(BUCKET_CELLS, key) for key in KEYS]
+NAMES: Final = [(BUCKET_ELEMENTS, key) for key in KEYS]
 MEMBERS: Final = 40
 """Of each collection."""
 CLIENTS_MAX: Final = 6
@@ -50,7 +50,7 @@ THINK_MEAN_MS: Final = 60.0
 NEVER_US: Final = 1 << 62
 
 
-class CellWriteEntry(msgspec.Struct):
+class ElementWriteEntry(msgspec.Struct):
     """One increment, add or remove. An unknown one may still be done, so it never ends."""
 
     storage_key: bytes
@@ -65,7 +65,7 @@ class CellWriteEntry(msgspec.Struct):
         return self.change.name == name or self.change.action == CLEAR
 
 
-class CellReadEntry(msgspec.Struct):
+class ElementReadEntry(msgspec.Struct):
     """What a counter or a collection was read as, or what the answer to a write says of it."""
 
     storage_key: bytes
@@ -74,26 +74,26 @@ class CellReadEntry(msgspec.Struct):
     sum: int | None
     """None: this is about a collection."""
     members: dict[bytes, bool]
-    """Cell → is it there? Empty for a counter."""
+    """Element → is it there? Empty for a counter."""
     fields: dict[bytes, bytes]
-    """Cell → the value read there."""
-    own: CellWriteEntry | None = None
+    """Element → the value read there."""
+    own: ElementWriteEntry | None = None
     """The write whose answer this is."""
     region: str = ""
     """Where; "": in all regions."""
 
 
-class CellHistory:
+class ElementHistory:
     """What these clients did and were told. Writes that were not done are left out."""
 
     def __init__(self) -> None:
-        self.by_key: dict[bytes, list[CellWriteEntry]] = {}
-        self.reads: list[CellReadEntry] = []
+        self.by_key: dict[bytes, list[ElementWriteEntry]] = {}
+        self.reads: list[ElementReadEntry] = []
         self.under_way: dict[int, bytes] = {}
         """Client → storage key of its write: it may be acknowledged already, and the client not know it yet."""
 
 
-class CellClient:
+class ElementClient:
     """It looks like a `Client` to the workload."""
 
     def __init__(self, number: int, place: int, workload: Workload, rng: SeededRng) -> None:
@@ -105,7 +105,7 @@ class CellClient:
         self._workload = workload
         self._counted = dict.fromkeys(COUNTERS, 0)
         self._assigned = 0
-        self._entry: CellWriteEntry | None = None
+        self._entry: ElementWriteEntry | None = None
 
     def think(self) -> None:
         self._workload.cluster.loop.after_ms(1 + self.rng.exponential(THINK_MEAN_MS), self._act)
@@ -119,7 +119,7 @@ class CellClient:
         timeout_ms = 300 + rng.below(700)
         key = rng.choice(KEYS)
         if rng.chance(0.15):
-            workload.send(self, node, GetRequest(BUCKET_CELLS, key, 0, timeout_ms), None)
+            workload.send(self, node, GetRequest(BUCKET_ELEMENTS, key, 0, timeout_ms), None)
             return
         if key in COLLECTIONS:
             change = self._change_of(COLLECTIONS[key])
@@ -129,15 +129,15 @@ class CellClient:
         else:
             self.think()
             return
-        storage_key = workload.cluster.locate(BUCKET_CELLS, key)
+        storage_key = workload.cluster.locate(BUCKET_ELEMENTS, key)
         region = workload.region_of(self.number)
-        self._entry = CellWriteEntry(storage_key, self._place, change, workload.cluster.loop.now_us, region=region)
-        workload.cells.by_key.setdefault(storage_key, []).append(self._entry)
-        workload.cells.under_way[self.number] = storage_key
+        self._entry = ElementWriteEntry(storage_key, self._place, change, workload.cluster.loop.now_us, region=region)
+        workload.elements.by_key.setdefault(storage_key, []).append(self._entry)
+        workload.elements.under_way[self.number] = storage_key
         if change.action == CLEAR and rng.chance(0.5):
-            workload.send(self, node, PutRequest(BUCKET_CELLS, key, timeout_ms=timeout_ms, delete=True), None)
+            workload.send(self, node, PutRequest(BUCKET_ELEMENTS, key, timeout_ms=timeout_ms, delete=True), None)
         else:
-            workload.send(self, node, PutRequest(BUCKET_CELLS, key, timeout_ms=timeout_ms, changes=(change,)), None)
+            workload.send(self, node, PutRequest(BUCKET_ELEMENTS, key, timeout_ms=timeout_ms, changes=(change,)), None)
 
     def _change_of(self, kind: bytes) -> Change:
         if self.rng.chance(CLEAR_SHARE):
@@ -161,36 +161,36 @@ class CellClient:
         region = workload.served_by(attempt.node, key) if attempt is not None else ""
         if isinstance(request, GetRequest):
             if isinstance(result, GetResult):
-                seen = shown(request.key, with_all_cells(workload.cluster.written_pages(), result))
-                workload.cells.reads.append(CellReadEntry(key, invoked_us, now_us, *seen, region=region))
+                seen = shown(request.key, with_all_elements(workload.cluster.written_pages(), result))
+                workload.elements.reads.append(ElementReadEntry(key, invoked_us, now_us, *seen, region=region))
             workload.count("cells read" if isinstance(result, GetResult) else "cells not read")
             self.think()
             return
         own = self._entry
         assert own is not None
-        del workload.cells.under_way[self.number]
+        del workload.elements.under_way[self.number]
         if isinstance(result, PutResult):
             workload.count("cells changed")
             own.acknowledged, own.ended_us, own.region = True, now_us, region
             seen = answered(own.change, result)
-            workload.cells.reads.append(CellReadEntry(own.storage_key, invoked_us, now_us, *seen, own, region))
+            workload.elements.reads.append(ElementReadEntry(own.storage_key, invoked_us, now_us, *seen, own, region))
             workload.cluster.observer.acknowledged_clock(own.storage_key, result.context.clock)
         elif result is None or (isinstance(result, Failure) and result.kind == "unknown"):
             workload.count("cells maybe changed")
         else:
             workload.count("cells not changed")
-            workload.cells.by_key[own.storage_key].remove(own)
+            workload.elements.by_key[own.storage_key].remove(own)
         self.think()
 
 
 Seen = tuple[int | None, dict[bytes, bool], dict[bytes, bytes]]
-"""`sum`, `members` and `fields` of a `CellReadEntry`."""
+"""`sum`, `members` and `fields` of a `ElementReadEntry`."""
 
 
 def shown(key: bytes, result: GetResult) -> Seen:
     """What a reader sees."""
-    cells = result.collection.cells if result.collection is not None else ()
-    there = {kind + name: value for kind in (HASH, SET) for name, value in values(cells_of_type(cells, kind))}
+    elements = result.collection.elements if result.collection is not None else ()
+    there = {kind + name: value for kind in (HASH, SET) for name, value in values(elements_of_type(elements, kind))}
     if key == b"count":
         return (int(result.siblings[0].value) if result.siblings else 0), {}, {}
     if key in COUNTERS:
@@ -215,24 +215,26 @@ def answered(change: Change, result: PutResult) -> Seen:
     return None, {change.name: change.action == ASSIGN}, {}
 
 
-def check_cells(cells: CellHistory, finals: dict[bytes, Record], strict: bool, history: History) -> list[Violation]:
-    """Check "cells" of a whole run. `finals`: storage key → what is stored in the end."""
+def check_elements(
+    elements: ElementHistory, finals: dict[bytes, Record], strict: bool, history: History
+) -> list[Violation]:
+    """Check "elements" of a whole run. `finals`: storage key → what is stored in the end."""
     violations = []
     for key, record in finals.items():
         result = store.got(record, 0, 0)
-        read = CellReadEntry(key, NEVER_US - 1, NEVER_US, *shown(split_storage_key(key)[2], result))
+        read = ElementReadEntry(key, NEVER_US - 1, NEVER_US, *shown(split_storage_key(key)[2], result))
         # Who removes a member on replicas that have lost it does not know of it: another one brings it back.
         knowing = strict and not history.lost_since(key, 0)
-        violations += _check_read(read, cells.by_key.get(key, []), knowing, "in the end")
-    for read in cells.reads if strict else []:
+        violations += _check_read(read, elements.by_key.get(key, []), knowing, "in the end")
+    for read in elements.reads if strict else []:
         losses_us = history.losses_us[:1] + history.key_losses_us.get(read.storage_key, [])[:1]
         if read.ended_us < min(losses_us, default=NEVER_US):
             when = f"{'read' if read.own is None else 'told'} from {read.invoked_us} to {read.ended_us} µs"
-            violations += _check_read(read, cells.by_key.get(read.storage_key, []), strict, when)
+            violations += _check_read(read, elements.by_key.get(read.storage_key, []), strict, when)
     return violations
 
 
-def _check_read(read: CellReadEntry, writes: list[CellWriteEntry], strict: bool, when: str) -> list[Violation]:
+def _check_read(read: ElementReadEntry, writes: list[ElementWriteEntry], strict: bool, when: str) -> list[Violation]:
     begun = [write for write in writes if write.invoked_us <= read.ended_us]
     settled = [
         write
@@ -265,7 +267,7 @@ def _check_read(read: CellReadEntry, writes: list[CellWriteEntry], strict: bool,
     return [Violation("cells", f"{read.storage_key!r} {what}, {when}") for what in found]
 
 
-def _must_be_there(writes: list[CellWriteEntry], settled: list[CellWriteEntry], strict: bool) -> bool | None:
+def _must_be_there(writes: list[ElementWriteEntry], settled: list[ElementWriteEntry], strict: bool) -> bool | None:
     """Must a member be there after these of its writes (True), must it not (False), or is either right (None)?"""
     adds = [write for write in writes if write.change.action == ASSIGN]
     removes = [write for write in writes if write.change.action != ASSIGN]

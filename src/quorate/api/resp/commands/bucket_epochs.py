@@ -15,12 +15,12 @@ from quorate.base.keyspace import check_bucket_name
 from quorate.base.ranges import COUNT_MAX
 from quorate.data.tables import protection
 from quorate.node.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, SizesPage, SizesRequest
-from quorate.node.store import BucketGenerationStep
+from quorate.node.store import BucketEpochStep
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
 
-_STEPS: Final[dict[tuple[bytes, int], BucketGenerationStep]] = {
+_STEPS: Final[dict[tuple[bytes, int], BucketEpochStep]] = {
     (b"STAGE", 3): "stage",
     (b"COMMIT", 4): "swap",
     (b"CANCEL", 4): "cancel",
@@ -77,7 +77,7 @@ def kv_swap(connection: RespConnection, arguments: list[bytes]) -> None:
             "KV.SWAP takes STAGE, ROLLBACK or PRUNE and a bucket, or COMMIT or CANCEL, a bucket and an id"
         )
     staged = integer(arguments[3], "the id", 1, COUNT_MAX) if len(arguments) == 4 else 0
-    connection.store.change_bucket_generation(arguments[2], step, staged, connection.pending_reply().tell, force)
+    connection.store.change_bucket_epoch(arguments[2], step, staged, connection.pending_reply().tell, force)
 
 
 def _without_force(arguments: list[bytes], required: int) -> tuple[list[bytes], bool]:

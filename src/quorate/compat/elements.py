@@ -1,0 +1,26 @@
+"""The lifetime of elements that were written at feature level 1: one number for all of them, and no generations.
+
+Such records keep their bytes until a client writes the key, because replicas compare them by digest.
+"""
+
+from __future__ import annotations
+
+from quorate.dynamo.versions.record_types import Elements, Sibling
+from quorate.node.crdt.elements import COUNTER, EXPIRY, elements_of
+
+
+def shared_lifetime(elements: Elements) -> tuple[int, bool]:
+    """The expiry, and whether a command set it. `EXPIRY` holds a number, which is negative if it is the bucket's."""
+    numbers = [element.value for element in elements_of(elements, EXPIRY) if isinstance(element.value, int)]
+    own = [number for number in numbers if number >= 0]
+    if own:
+        return (max(own) if min(own) else 0), True
+    return -min(numbers, default=0), False
+
+
+def counts_on_permanent_string(siblings: list[Sibling], elements: Elements) -> bool:
+    """The second release gave such increments the bucket's `ttl`. If they expired, the number would be set back."""
+    if not siblings or siblings[-1].expiry_ms:
+        return False
+    is_counter = elements[0].name == elements[-1].name == COUNTER
+    return is_counter and max([element.time for element in elements]) > siblings[-1].time

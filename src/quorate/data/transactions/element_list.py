@@ -1,0 +1,105 @@
+"""Lets a transaction edit an unpaged collection in time that does not grow with its size.
+
+Records are immutable, so each command would copy and count all elements. Instead the elements move into a list that
+changes in place, and a command is applied to an *excerpt*: a record with the lifetime, the elements that the command
+names, and one more that keeps the key alive.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Set
+from operator import attrgetter
+from typing import Final
+
+from quorate.base.limits import ELEMENTS_BYTES_MAX, ELEMENTS_MAX
+from quorate.dynamo.quorum.requests import PutRequest
+from quorate.dynamo.versions.record import Element, Elements, Record
+from quorate.node.crdt.changes import CLEAR, EXCHANGE, Change
+from quorate.node.crdt.elements import EXPIRY, elements_of, value_elements
+
+ELEMENTS_MIN: Final = 32
+"""A smaller collection is cheaper to copy."""
+_ELEMENT_BYTES: Final = 40
+_name: Final = attrgetter("name")
+
+
+def edited_names(request: PutRequest) -> frozenset[bytes] | None:
+    """The elements that a put changes. None: it may change or return others."""
+    if request.condition or not request.changes or any(one.action in (CLEAR, EXCHANGE) for one in request.changes):
+        return None
+    return frozenset([change.name for change in request.changes if change.name != EXPIRY])
+
+
+def fits_unpaged(elements: Elements, changes: tuple[Change, ...]) -> bool:
+    """True if `changes` cannot take these elements beyond the limits of an unpaged collection."""
+    return len(elements) + len(changes) <= ELEMENTS_MAX and _size_of(elements) + _size_of(changes) <= ELEMENTS_BYTES_MAX
+
+
+class ElementList:
+    """The value elements of one collection."""
+
+    def __init__(self, record: Record) -> None:
+        self._tuple: Elements | None = value_elements(record.elements)
+        self.elements = list(self._tuple)
+        self._bytes = _size_of(self.elements)
+        self._names: list[bytes] = []
+        self._replaced: list[Elements] = []
+        """What each edit has replaced, for `rewind`. Not pairs: freeing one for each command would take long."""
+
+    @property
+    def edits(self) -> int:
+        return len(self._replaced)
+
+    def can_edit(self, request: PutRequest, names: Set[bytes]) -> bool:
+        """False if the put could empty the collection or exceed a limit. Only the whole record shows that exactly."""
+        fits = (
+            len(self.elements) + len(names) <= ELEMENTS_MAX
+            and self._bytes + _size_of(request.changes) <= ELEMENTS_BYTES_MAX
+        )
+        return fits and any(element.name not in names for element in self.elements)
+
+    def excerpt(self, record: Record, names: Set[bytes]) -> Record:
+        other = next(element.name for element in self.elements if element.name not in names)
+        elements = [element for name in sorted(names | {other}) for element in self.elements[self._span(name)]]
+        return _with_values(record, tuple(elements))
+
+    def take_edits(self, excerpt: Record, names: Set[bytes]) -> None:
+        for name in sorted(names):
+            self._replaced.append(self._replace(name, elements_of(excerpt.elements, name)))
+            self._names.append(name)
+
+    def rewind(self, edits: int) -> None:
+        while len(self._replaced) > edits:
+            self._replace(self._names.pop(), self._replaced.pop())
+
+    def as_tuple(self) -> Elements:
+        if self._tuple is None:
+            self._tuple = tuple(self.elements)
+        return self._tuple
+
+    def whole(self, excerpt: Record) -> Record:
+        return _with_values(excerpt, self.as_tuple())
+
+    def _span(self, name: bytes) -> slice:
+        return slice(bisect_left(self.elements, name, key=_name), bisect_right(self.elements, name, key=_name))
+
+    def _replace(self, name: bytes, elements: Elements) -> Elements:
+        span = self._span(name)
+        before = tuple(self.elements[span])
+        self.elements[span] = list(elements)
+        self._bytes += _size_of(elements) - _size_of(before)
+        self._tuple = None
+        return before
+
+
+def _with_values(record: Record, values: Elements) -> Record:
+    heads = record.elements[: len(record.elements) - len(value_elements(record.elements))]
+    return Record(record.clock, record.siblings, heads + values)
+
+
+def _size_of(elements: Iterable[Element | Change]) -> int:
+    """Never less than what counts against `ELEMENTS_BYTES_MAX`."""
+    return sum(
+        [len(one.name) + _ELEMENT_BYTES + (len(one.value) if isinstance(one.value, bytes) else 0) for one in elements]
+    )
