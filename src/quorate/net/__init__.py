@@ -1,0 +1,4 @@
+"""TODO.
+
+Pure modules: `address`, `age`, `codec`, `compression`, `framing`, `handshake`, `messages`.
+"""

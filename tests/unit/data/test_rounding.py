@@ -11,7 +11,7 @@ LARGE = 2**60
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-@pytest.mark.parametrize(("add", "cell", "read"), [("INCRBY", "b:k", "GET"), ("HINCRBY", "b:k f", "HGET")])
+@pytest.mark.parametrize(("add", "element", "read"), [("INCRBY", "b:k", "GET"), ("HINCRBY", "b:k f", "HGET")])
 def test_integers_stay_exact_after_fractions(conflicts: str, add: str, element: str, read: str) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, f"{add}FLOAT {element} 0.5; {add}FLOAT {element} 0.5; {add} {element} {LARGE}")

@@ -1,0 +1,4 @@
+"""TODO.
+
+Pure modules: `failure_detector`, `gossip`, `lost_contacts`, `messages`, `silence`.
+"""

@@ -1,0 +1,4 @@
+"""TODO.
+
+Pure modules: `merkle`, `messages`, `reconcile`.
+"""

@@ -1,0 +1,5 @@
+"""TODO.
+
+Pure modules: `buckets`, `claim`, `create`, `joint`, `layout`, `metadata`, `placement`, `preference`, `regions`, `ring`,
+`transition`.
+"""

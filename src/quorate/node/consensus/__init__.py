@@ -1,0 +1,4 @@
+"""TODO.
+
+Pure modules: `completions`, `messages`, `register_values`, `registers`.
+"""

@@ -1,0 +1,4 @@
+"""TODO.
+
+Pure modules: `lease_table`, `messages`, `taken_spans`, `takes`.
+"""

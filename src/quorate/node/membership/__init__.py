@@ -1,0 +1,4 @@
+"""TODO.
+
+Pure modules: `messages`, `secrets`, `workers`.
+"""

@@ -31,8 +31,7 @@ ONE_VALUE_BYTES_MAX: Final = ELEMENTS_BYTES_MAX + layout.SCORE_BYTES * ELEMENTS_
 """As much as an unpaged collection can hold, whose limit does not count scores."""
 TOO_LARGE_FOR_ONE_VALUE: Final = (
     f"a collection of more than {ELEMENTS_MAX} members or {ONE_VALUE_BYTES_MAX} bytes cannot be read, copied or"
-    " renamed "
-    "as one value; scan it, or use `quorate export`"
+    " renamed as one value; scan it, or use `quorate export`"
 )
 
 

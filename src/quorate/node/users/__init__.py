@@ -1,0 +1,4 @@
+"""TODO.
+
+Pure modules: `access_keys`, `users`.
+"""

@@ -1,0 +1,4 @@
+"""TODO.
+
+Pure modules: `acceptor`, `chain`, `ledger`, `proposer`, `protocol`, `recovery`, `voting_rights`.
+"""

@@ -1,0 +1,4 @@
+"""TODO.
+
+Pure modules: `advance`, `losses`, `lost`, `plan`, `region_changes`, `risks`, `succession`.
+"""

@@ -1,0 +1,4 @@
+"""TODO.
+
+Pure modules: `figures`, `one_way_latencies`, `trials`.
+"""
