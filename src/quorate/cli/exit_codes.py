@@ -1,4 +1,4 @@
-"""Exit codes of every command: one per outcome that a script has to tell apart."""
+"""The exit codes of all commands: one for each outcome that a script needs to distinguish."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ MEANINGS = {
 
 
 class NotFound(QuorateError):
-    """The key holds no value."""
+    """The key, bucket or backup that the command names does not exist."""
 
 
 class Ended(QuorateError):

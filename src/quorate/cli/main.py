@@ -1,10 +1,7 @@
-"""The `quorate` command: a group whose commands are imported only when they are called.
+"""The entry point of the `quorate` command.
 
-`quorate get` in a shell loop pays for what it uses: the table below holds names and one-line helps, so neither rich
-nor the storage engine nor the server is imported for `--help` or for a read.
-
-Errors end here. Whatever was raised on purpose becomes one message on stderr and the exit code of its kind; a
-traceback means a bug.
+Each command's module is imported only when it is called, so `quorate get` and `--help` do not load the server or rich.
+A `QuorateError` becomes one message on stderr and an exit code. A traceback means a bug.
 """
 
 from __future__ import annotations
@@ -83,9 +80,9 @@ GROUPS: dict[str, dict[str, tuple[str, str]]] = {
 """The commands by task, as `--help` lists them."""
 
 COMMANDS = {name: entry for group in GROUPS.values() for name, entry in group.items()}
-"""Command → (module below this package, one-line help). The module's attribute is `<command>_command`.
+"""Maps each command to its module in this package and its one-line help. The module defines `<command>_command`.
 
-Commands without a module come from another package, which names them in the entry point group `quorate.commands`.
+Commands without a module come from another package, through the entry point group `quorate.commands`.
 """
 
 
@@ -183,7 +180,7 @@ def report(error: QuorateError, as_json: bool) -> None:
 
 
 def _reader_went_away() -> int:
-    """End silently when the pipe is closed, as other tools do: `quorate keys b | head` is not an error."""
+    """Return the exit code for a closed output pipe, silently: `quorate keys b | head` is not an error."""
     try:
         turn_stdout_to_nowhere()
     except (OSError, ValueError):

@@ -37,7 +37,7 @@ _CONVERSION_POLLS_MAX = 6_000
 
 
 class Client:
-    """A client of a cluster. Made by `connect`."""
+    """A client of a Quorate cluster. Create one with `connect`."""
 
     def __init__(self, calls: AsyncCalls) -> None:
         self._calls = calls
@@ -53,9 +53,9 @@ class Client:
         await self._calls.close()
 
     def bucket(self, name: str | bytes, codec: Codec | None = None) -> Bucket:
-        """The bucket of that name, which need not exist; `codec` writes and reads its values unless a call gives one.
+        """Return the bucket `name`, which need not exist yet. Raises `CallerError` if the name is invalid.
 
-        Raises `CallerError` if it cannot be a bucket's name.
+        `codec` encodes and decodes the bucket's values, unless a call passes its own.
         """
         return Bucket(self._calls, commands.bucket_of(name), codec)
 
@@ -73,29 +73,29 @@ class Client:
         return await run_transaction(self._calls, function, timeout_ms)
 
     async def status(self) -> dict[str, Any]:
-        """The cluster as one node sees it, with every reachable node's report about itself."""
+        """Return the state of the cluster as one node sees it, with a report from every reachable node."""
         return await _document(self._calls, commands.status_command())
 
     async def ring(self) -> Ring:
-        """The ring, asked for now: who owns which partition, as readers see it."""
+        """Fetch the current ring, which shows the owner of each partition for reads."""
         command = commands.ring_command(None)
         reply = await self._calls.execute(command, b"", commands.patient_ms(self._calls.timeout_ms))
         return commands.ring_of_reply(reply)[0]
 
     async def where(self, bucket: str | bytes, key: Key) -> dict[str, Any]:
-        """Slot, partition and preference list of a key, and what each replica holds right now."""
+        """Return a key's slot, partition and preference list, and what each replica currently stores for it."""
         return await _document(self._calls, commands.where_command(commands.bucket_of(bucket), key))
 
     async def buckets(self) -> dict[str, Any]:
-        """The buckets whose properties were set, with their properties."""
+        """Return the properties of each bucket that has any set, by name."""
         return await _document(self._calls, commands.buckets_command())
 
 
 class Bucket:
-    """Keys and values under one set of properties. Made by `Client.bucket`.
+    """A named set of keys that share their properties. Get one with `Client.bucket`.
 
-    Every call raises `CallerError` for wrong arguments, `Unavailable` (`Overloaded`) when it was certainly not done,
-    and, if it writes, `OutcomeUnknown` when it may have been done: its `retry()` repeats the write safely. `timeout_ms`
+    Every call raises `CallerError` for wrong arguments, and `Unavailable` or `Overloaded` if it was certainly not done.
+    A write raises `OutcomeUnknown` if it may have been done, and that error's `retry()` repeats it safely. `timeout_ms`
     limits a call with all its retries.
     """
 
@@ -122,18 +122,18 @@ class Bucket:
         if_present: bool = False,
         if_context: Context | None = None,
     ) -> str:
-        """Store `value`; gives the context that covers it.
+        """Store `value` under `key`, and return the context that covers it.
 
-        It replaces the value that is there; with a `context`, from a get or a put of this key, only what that has
-        seen; with the empty one nothing, so the value is one more sibling. `w`: replicas that must have it; `ttl`:
-        seconds until it expires, 0 for ever (both as the bucket says by default); `strict`: no replicas but the key's
-        own count.
+        By default, the value replaces whatever the key holds. With the `context` of an earlier get or put, it replaces
+        only the values seen then. With an empty `context`, it is added as a sibling.
 
-        In a `conflicts=none` bucket, a put can have a condition. `if_absent` and `if_present`: the key holds nothing,
-        or something. `if_context`: nothing was written since the get or put that gave this context. There, `context`
-        means the same, since no sibling could keep what you have not seen. If the condition is not met, nothing is
-        stored, and `ConditionNotMet` is raised. Its `got` is what the key holds instead. Other buckets refuse these
-        conditions with a `CallerError`.
+        `w` is the number of replicas that must store it, and `ttl` the time until it expires, with 0 for never. Both
+        default to the bucket's properties. With `strict`, fallback nodes do not count towards `w`.
+
+        In a `conflicts=none` bucket, a put can have a condition: `if_absent`, `if_present`, or `if_context`, which
+        requires that the key is unchanged since that context. There, `context` acts like `if_context`. If the condition
+        is not met, nothing is stored, and `ConditionNotMet` is raised, whose `got` is the key's current content. Other
+        buckets refuse conditions with a `CallerError`.
         """
         command = commands.put_command(
             self._name,
@@ -153,7 +153,8 @@ class Bucket:
     async def get(
         self, key: Key, r: int | None = None, codec: Codec | None = None, timeout_ms: float | None = None
     ) -> Got:
-        """What is stored: falsy when absent. `r`: replicas that must answer (as the bucket says by default)."""
+        """Read `key`. The result is falsy if the key is absent. `r` overrides the number of replicas that must
+        answer."""
         command = commands.get_command(self._name, key, r)
         return got_of_reply(await self._calls.execute(command, self._name, timeout_ms), codec or self._codec)
 
@@ -167,16 +168,16 @@ class Bucket:
         *,
         if_context: Context | None = None,
     ) -> str:
-        """Delete what is there, or with a `context` what that has seen; gives the context that covers the deletion.
+        """Delete the key's values, or only those that `context` covers. Return the context that covers the deletion.
 
-        `w`, `strict` and `if_context` as for `put`.
+        `w`, `strict` and `if_context` work as in `put`.
         """
         condition = commands.condition_of(context, False, False, if_context)
         command = commands.delete_command(self._name, key, commands.operation_id(), context, w, strict, condition)
         return await self._write(command, self._codec, timeout_ms)
 
     async def _write(self, command: Command, codec: Codec | None, timeout_ms: float | None) -> str:
-        """Do a put or delete; gives the new context."""
+        """Run a put or delete command, and return the key's new context."""
         try:
             reply: bytes | list[Any] = await self._calls.execute(command, self._name, timeout_ms)
         except OutcomeUnknown as error:
@@ -196,21 +197,21 @@ class Bucket:
         *,
         attempts: int = commands.UPDATE_ATTEMPTS_DEFAULT,
     ) -> Any:
-        """Read, merge siblings, apply `change`, write with the context; gives the value written.
+        """Read `key`, apply `change` to its value, write the result back, and return that result.
 
-        `change` gets None when the key is absent, and returns the new value. Siblings are folded by `merge(a, b)`;
-        without it they raise `SiblingsError`. `ttl` is the new value's lifetime, as for `put`: the old one's is not
-        taken over. After `OutcomeUnknown`, call its `retry()`: another `update` might change the value twice.
+        `change` receives None if the key is absent. Siblings are first combined with `merge(a, b)`, and raise
+        `SiblingsError` if there is no `merge`. `ttl` works as in `put`: the old value's expiry is not kept. After
+        `OutcomeUnknown`, call its `retry()`, because another `update` might apply the change twice.
 
-        In a `conflicts=none` bucket this is atomic. If another client writes between the read and the write, `change`
-        is called again with the new value, so it should do nothing else. If others are faster for `timeout_ms` (by
-        default a minute), `ConditionNotMet` is raised, and nothing is written.
+        In a `conflicts=none` bucket, the update is atomic. If another client writes first, `change` is called again
+        with the new value, so it should have no side effects. If that goes on for `timeout_ms` (by default a minute),
+        `ConditionNotMet` is raised, and nothing is written.
 
-        In other buckets this is no lock: of two updates at once both are kept, as siblings, and the next one merges
-        them. In a last-write-wins bucket one of them is lost.
+        In other buckets, concurrent updates become siblings, which the next update merges. With last-write-wins, one of
+        them is lost.
 
-        The client retries within `timeout_ms`, which counts as three `attempts`. If the update was certainly not done
-        by then (`Unavailable`), each further attempt reads again and has its own `timeout_ms`.
+        The retries within `timeout_ms` count as three `attempts`. If the update was certainly not done by then, each
+        further attempt reads again, and has its own `timeout_ms`.
         """
         for _ in range(commands.update_restarts(attempts)):
             try:
@@ -255,7 +256,7 @@ class Bucket:
                         raise
 
     async def _replace(self, key: Key, value: Any, context: str, ttl: int | None, time: UpdateTime) -> None:
-        """The write of an update. If it has timed out behind other writes of the key, it is repeated with more time."""
+        """Write the result of an update. If it times out behind other writes of the key, retry with more time."""
         timeout_ms = time.left_ms(monotonic() * 1000)
         try:
             await self.put(key, value, context, ttl=ttl, timeout_ms=timeout_ms)
@@ -271,18 +272,18 @@ class Bucket:
             return False
 
     async def expire(self, key: Key, seconds: int | None, timeout_ms: float | None = None) -> None:
-        """Let what the key holds, of whatever type, expire in so many seconds; 0 or None: never.
+        """Set the TTL of `key`, whatever its type. With 0 or None, the key never expires.
 
-        It does nothing if there is no such key: to a counter, map or set, add something first.
+        This does nothing if the key does not exist, so add something to a counter, map or set first.
         """
         await Lifetime(self._calls, self._name, key).change(seconds, timeout_ms)
 
     async def ttl(self, key: Key, timeout_ms: float | None = None) -> int | None:
-        """Seconds until what the key holds expires; 0: never; None: there is no such key."""
+        """Return the seconds until `key` expires: 0 if it never does, and None if it does not exist."""
         return await Lifetime(self._calls, self._name, key).left(timeout_ms)
 
     async def keys(self, prefix: Key = "", limit: int | None = None) -> AsyncIterator[str]:
-        """The keys that start with `prefix`, at most `limit`, page by page. Bytes that are not UTF-8 are escaped."""
+        """Iterate over at most `limit` keys that start with `prefix`. Bytes that are not UTF-8 are escaped."""
         cursor = ""
         while True:
             page, cursor = await self.keys_page(prefix, commands.page_size(limit), cursor)
@@ -294,8 +295,10 @@ class Bucket:
                 return
 
     async def keys_page(self, prefix: Key = "", limit: int = 100, cursor: str = "") -> tuple[list[str], str]:
-        """(keys, where the next page begins). An empty cursor: this was the last page; no other sign is, since a page
-        may be short or empty where keys were deleted."""
+        """Return one page of keys, and the cursor of the next page.
+
+        Only an empty cursor marks the last page: deleted keys can make any page short or empty.
+        """
         command = commands.keys_command(self._name, prefix, commands.page_size(limit), cursor)
         reply = await self._calls.execute(command, self._name, commands.patient_ms(self._calls.timeout_ms))
         return commands.page_of_reply(reply)
@@ -303,10 +306,11 @@ class Bucket:
     async def range(
         self, prefix: Key, start: Key = "", stop: Key = "", limit: int | None = None, reverse: bool = False
     ) -> AsyncIterator[tuple[str, Got]]:
-        """Keys that share a tag, in order, with what they hold. `prefix` contains the tag: "{alice}".
+        """Iterate in order over keys that share a tag, with their values. `prefix` must contain the tag, as in
+        "{alice}".
 
-        `start` and `stop` are what follows the prefix: the range begins at `start` and ends before `stop`. `reverse`:
-        the last key first. At most `limit` keys, which are read page by page.
+        `start` and `stop` are what follows the prefix: the range includes `start`, and ends before `stop`. With
+        `reverse`, the last key comes first. It yields at most `limit` keys.
         """
         cursor = ""
         while True:
@@ -328,18 +332,18 @@ class Bucket:
         reverse: bool = False,
         cursor: str = "",
     ) -> tuple[list[tuple[str, Got]], str]:
-        """(a page of a range, where the next one begins). An empty cursor: this was the last page."""
+        """Return one page of a `range`, and the cursor of the next page. An empty cursor marks the last page."""
         size = commands.page_size(limit)
         command = commands.range_command(self._name, prefix, start, stop, size, reverse, cursor)
         reply = await self._calls.execute(command, self._name, commands.patient_ms(self._calls.timeout_ms))
         return commands.range_of_reply(reply, self._codec)
 
     def index(self, name: str) -> Index:
-        """The secondary index of that name: `create` it once, and then `query` it."""
+        """Return the secondary index `name`. Call its `create` once, and then `query` it."""
         return Index(self._calls, self._name, name, self._codec)
 
     async def indexes(self) -> list[dict[str, Any]]:
-        """The `Index.status` of each of the bucket's indexes."""
+        """Return the `Index.status` of each of the bucket's indexes."""
         return await ask_indexes(self._calls, "LIST", self._name)
 
     async def feed(self, on: bool = True) -> None:
@@ -355,11 +359,11 @@ class Bucket:
         return Changes(self._calls, self._name, self._codec, cursor or "", follow)
 
     def counter(self, key: Key) -> Counter:
-        """The number under a key. Concurrent increments all count."""
+        """Return the counter under `key`. Concurrent increments all count."""
         return Counter(self._calls, self._name, key)
 
     def map(self, key: Key, codec: Codec | None = None) -> Map:
-        """The fields and values under a key: what Redis calls a hash."""
+        """Return the map of fields and values under `key`, which Redis calls a hash."""
         return Map(self._calls, self._name, key, codec or self._codec)
 
     @overload
@@ -369,7 +373,7 @@ class Bucket:
     def set(self, key: None = None, **changes: Any) -> Coroutine[Any, Any, dict[str, Any]]: ...
 
     def set(self, key: Key | None = None, **changes: Any) -> Set | Coroutine[Any, Any, dict[str, Any]]:
-        """The members under a key. Without a key, `set(ttl=60)` is the earlier name of `configure(ttl=60)`."""
+        """Return the set under `key`. Without a key, `set(ttl=60)` is the former name of `configure(ttl=60)`."""
         if key is None:
             return self.configure(**changes)
         if changes:
@@ -377,27 +381,28 @@ class Bucket:
         return Set(self._calls, self._name, key)
 
     def sorted_set(self, key: Key) -> SortedSet:
-        """The members and scores under a key."""
+        """Return the sorted set under `key`, whose members each have a score."""
         return SortedSet(self._calls, self._name, key)
 
     def lock(self, name: Key, ttl: int = 10, timeout: float = 10) -> Lock:
-        """A lock on `name`, which is a key of this bucket; it must be a `conflicts=none` bucket.
+        """Return a lock on the key `name`. The bucket must have `conflicts=none`.
 
-        `ttl`: seconds until it expires. `timeout`: how many seconds to wait for other holders; 0: not at all.
+        The lock expires after `ttl` seconds. Acquiring it waits up to `timeout` seconds for another holder, or not at
+        all with 0.
         """
         return Lock(Bucket(self._calls, self._name, None), Lease(name, ttl, timeout))
 
     async def properties(self) -> dict[str, Any]:
-        """What the bucket declares: n, r, w, conflicts, ttl, durability."""
+        """Return the bucket's properties, such as n, r, w, conflicts, ttl and durability."""
         return await _document(self._calls, commands.bucket_command(self._name, {}))
 
     async def configure(self, **changes: Any) -> dict[str, Any]:
-        """Change properties (`n=3, r=2, w=2, conflicts="lww", ttl=60, durability="fsync"`); gives them all.
+        """Change properties, such as `n=3, r=2, w=2, conflicts="lww", ttl=60`, and return all properties.
 
         `conflicts` is "siblings", "lww" or "none". A property that is None follows the cluster's defaults again.
 
-        A change of `conflicts` takes longer in a large bucket. The call waits until it is in force, for up to ten
-        minutes; after that the result has "becomes". Raises `Unavailable` if the change is taken back.
+        Changing `conflicts` takes longer in a large bucket. The call waits up to ten minutes for it, after which the
+        result has the field "becomes". Raises `Unavailable` if the change is aborted.
         """
         found = await _document(self._calls, commands.bucket_command(self._name, changes))
         wanted = found.get("becomes", {}).get("conflicts") if "conflicts" in changes else None
@@ -405,7 +410,8 @@ class Bucket:
             await asyncio.sleep(_CONVERSION_POLL_S)
             found = await self.properties()
             if found["conflicts"] == wanted:
-                await asyncio.sleep(_CONVERSION_POLL_S)  # The other nodes switch a moment later.
+                # Wait once more, because the other nodes switch a moment after the one that answered.
+                await asyncio.sleep(_CONVERSION_POLL_S)
                 break
             if "becomes" not in found:
                 raise Unavailable("the change of conflicts was taken back, by an operator or because a member is down")
@@ -415,14 +421,14 @@ class Bucket:
 async def _document(calls: AsyncCalls, command: Command) -> dict[str, Any]:
     timeout_ms = commands.patient_ms(calls.timeout_ms)
     if command.safety is Safety.ONCE:
-        # An attempt gets half of the call's time, and a change that is not answered cannot be sent again.
+        # Double the limit: an attempt gets half of the call's time, and an unanswered change cannot be sent again.
         timeout_ms = max(timeout_ms, 2 * commands.CLUSTER_TIMEOUT_MIN_MS)
     reply = await calls.execute(command, b"", timeout_ms)
     return commands.object_of_reply(command, reply)
 
 
 class Connecting:
-    """What `connect` gives: await it for a `Client`, or enter it with `async with`."""
+    """The result of `connect`. Await it to get a `Client`, or enter it with `async with`."""
 
     def __init__(
         self, seeds: Sequence[str], password: str | None, timeout_ms: float, tls: SSLContext | None, region: str | None
@@ -455,14 +461,15 @@ def connect(
     user: str | None = None,
     region: str | None = None,
 ) -> Connecting:
-    """Connect to the cluster that the seeds ("host:port,host:port") belong to; one of them has to answer.
+    """Connect to a cluster through `seeds` ("host:port,host:port"), of which at least one must answer.
 
-    `user`: whose password it is, if not that of the user `default`. `region`: whose nodes to use, if the cluster has
-    several regions; by default the nearest.
+    `user` defaults to the user `default`. In a cluster with several regions, `region` chooses the nodes to use, and
+    defaults to the nearest.
 
-    With `ssl=True`, or "quorates://host:port", the client uses TLS, and accepts certificates that a CA of this machine
-    has issued for the addresses of the nodes. For another CA, pass `ssl.create_default_context(cafile="ca.pem")`.
-    Raises `CallerError` for malformed seeds or a wrong password, `Unavailable` if no seed answers in time.
+    With `ssl=True` or "quorates://host:port", the client uses TLS, and trusts this machine's CAs. For another CA, pass
+    `ssl.create_default_context(cafile="ca.pem")`.
+
+    Raises `CallerError` for malformed seeds or a wrong password, and `Unavailable` if no seed answers in time.
     """
     addresses, tls = without_scheme(seeds, ssl)
     login = credentials(user, password)

@@ -28,11 +28,11 @@ CommandsT = TypeVar("CommandsT", bound=TypedKey)
 
 
 class _Value(Generic[CommandsT]):
-    """What they share.
+    """The base class of counters, maps, sets and sorted sets.
 
-    Every call raises `CallerError` for wrong arguments or a key of another type, `Unavailable` when it was certainly
-    not done, and `OutcomeUnknown` when a change may have been done. Its `retry()` repeats the change, unless that added
-    to a number: it might be added twice.
+    Every call raises `CallerError` for wrong arguments or a key of another type, `Unavailable` if it was certainly not
+    done, and `OutcomeUnknown` if a change may have been done. That error's `retry()` repeats the change, unless it is
+    an increment, which might then count twice.
     """
 
     __slots__ = ("_bucket", "_calls", "_commands")
@@ -55,7 +55,7 @@ class _Value(Generic[CommandsT]):
             raise self._commands.other_type(await self._type(timeout_ms)) from None
 
     async def _type(self, timeout_ms: float | None) -> str:
-        """The type of what the key holds; empty if that cannot be read."""
+        """Return the Redis type of the key, or an empty string if it cannot be read."""
         question = self._commands.type()
         assert question.command is not None
         try:
@@ -65,7 +65,7 @@ class _Value(Generic[CommandsT]):
 
 
 class Lifetime(_Value[TypedKey]):
-    """When a value expires: `Bucket.expire` and `Bucket.ttl`."""
+    """Reads and sets the TTL of a key of any type, for `Bucket.expire` and `Bucket.ttl`."""
 
     __slots__ = ()
 
@@ -80,7 +80,7 @@ class Lifetime(_Value[TypedKey]):
 
 
 class Counter(_Value[CounterCommands]):
-    """A number. Concurrent increments all count, also those on two sides of a network partition."""
+    """A replicated counter. Concurrent increments all count, even on both sides of a network partition."""
 
     __slots__ = ()
 
@@ -88,16 +88,16 @@ class Counter(_Value[CounterCommands]):
         super().__init__(calls, bucket, CounterCommands(bucket, key))
 
     async def get(self) -> Number:
-        """The number; 0 if there is none."""
+        """Return the counter's value, or 0 if it does not exist."""
         return await self._do(self._commands.get())
 
     async def increment(self, amount: Number = 1) -> Number:
-        """Add `amount`, which may be negative; gives the new number."""
+        """Add `amount`, which may be negative, and return the new value."""
         return await self._do(self._commands.increment(amount))
 
 
 class Map(_Value[MapCommands]):
-    """Fields with a value each: text, a number, or another JSON value. Changes of different fields never conflict."""
+    """A map from fields to text, numbers or other JSON values. Changes of different fields never conflict."""
 
     __slots__ = ()
 
@@ -105,7 +105,7 @@ class Map(_Value[MapCommands]):
         super().__init__(calls, bucket, MapCommands(bucket, key, codec))
 
     async def get(self, field: Key, default: Any = None) -> Any:
-        """A field's value; `default` if there is no such field."""
+        """Return the value of `field`, or `default` if the map has no such field."""
         return await self._do(self._commands.get(field, default))
 
     async def put(self, field: Key, value: Any) -> None:
@@ -113,22 +113,22 @@ class Map(_Value[MapCommands]):
         await self._do(self._commands.put({field: value}))
 
     async def update(self, values: Mapping[Any, Any]) -> None:
-        """Store several fields in one write: all of them, or none."""
+        """Store several fields in one atomic write."""
         await self._do(self._commands.put(values))
 
     async def increment(self, field: Key, amount: Number = 1) -> Number:
-        """Add to a field's number, as a counter does; gives the new number."""
+        """Add `amount` to the number in `field`, as a counter does, and return the new number."""
         return await self._do(self._commands.increment(field, amount))
 
     async def remove(self, *fields: Key) -> int:
-        """Remove fields; gives how many there were."""
+        """Remove `fields`, and return how many of them existed."""
         return await self._do(self._commands.remove(fields))
 
     async def contains(self, field: Key) -> bool:
         return await self._do(self._commands.contains(field))
 
     async def keys(self) -> list[str]:
-        """All fields."""
+        """Return the names of all fields."""
         return await self._do(self._commands.keys())
 
     async def items(self) -> ItemsView[str, Any]:
@@ -144,7 +144,7 @@ class Map(_Value[MapCommands]):
 
 
 class Set(_Value[SetCommands]):
-    """Members, in no order. A member that is added in one part of a partition and removed in another stays."""
+    """An unordered set. If a member is added and removed concurrently, as in a network partition, it stays."""
 
     __slots__ = ()
 
@@ -152,18 +152,18 @@ class Set(_Value[SetCommands]):
         super().__init__(calls, bucket, SetCommands(bucket, key))
 
     async def add(self, *members: Key) -> int:
-        """Add members; gives how many are new."""
+        """Add `members`, and return how many of them are new."""
         return await self._do(self._commands.add(members))
 
     async def remove(self, *members: Key) -> int:
-        """Remove members; gives how many there were."""
+        """Remove `members`, and return how many of them existed."""
         return await self._do(self._commands.remove(members))
 
     async def contains(self, member: Key) -> bool:
         return await self._do(self._commands.contains(member))
 
     async def all(self) -> set[str]:
-        """All members."""
+        """Return all members of the set."""
         return await self._do(self._commands.all())
 
     async def size(self) -> int:
@@ -171,7 +171,7 @@ class Set(_Value[SetCommands]):
 
 
 class SortedSet(_Value[SortedSetCommands]):
-    """Members with a score each, in the order of their scores."""
+    """A set whose members each have a score, and are ordered by it."""
 
     __slots__ = ()
 
@@ -179,7 +179,7 @@ class SortedSet(_Value[SortedSetCommands]):
         super().__init__(calls, bucket, SortedSetCommands(bucket, key))
 
     async def get(self, member: Key) -> float | None:
-        """A member's score; None if there is no such member."""
+        """Return the score of `member`, or None if it is not in the set."""
         return await self._do(self._commands.get(member))
 
     async def put(self, member: Key, score: Number) -> None:
@@ -187,23 +187,25 @@ class SortedSet(_Value[SortedSetCommands]):
         await self._do(self._commands.put({member: score}))
 
     async def update(self, scores: Mapping[Any, Number]) -> None:
-        """Store several scores in one write: all of them, or none."""
+        """Store several scores in one atomic write."""
         await self._do(self._commands.put(scores))
 
     async def increment(self, member: Key, amount: Number = 1) -> float:
-        """Add to a member's score, which is 0 before; gives the new score. Concurrent additions all count."""
+        """Add `amount` to the score of `member`, which starts at 0, and return the new score. Concurrent additions all
+        count."""
         return await self._do(self._commands.increment(member, amount))
 
     async def remove(self, *members: Key) -> int:
-        """Remove members; gives how many there were."""
+        """Remove `members`, and return how many of them existed."""
         return await self._do(self._commands.remove(members))
 
     async def rank(self, member: Key, reverse: bool = False) -> int | None:
-        """A member's place: 0 has the lowest score, or with `reverse` the highest. None if there is no such member."""
+        """Return the position of `member`, or None if it is absent. Position 0 has the lowest score, or with `reverse`
+        the highest."""
         return await self._do(self._commands.rank(member, reverse))
 
     async def keys(self) -> list[str]:
-        """All members, the lowest score first."""
+        """Return all members, the one with the lowest score first."""
         return list(await self.all())
 
     async def items(self) -> ItemsView[str, float]:
@@ -215,16 +217,18 @@ class SortedSet(_Value[SortedSetCommands]):
         return await self.range()
 
     async def range(self, start: int = 0, stop: int | None = None, reverse: bool = False) -> dict[str, float]:
-        """Members and scores from place `start` to before `stop`, as in a slice of a list: -1 is the last place.
+        """Return the members and scores at the positions `start` to `stop`, as in a list slice: -1 is the last
+        position.
 
-        `reverse`: the highest score has place 0.
+        With `reverse`, the highest score has position 0.
         """
         return await self._do(self._commands.range(start, stop, reverse))
 
     async def between(
         self, lowest: Number = -inf, highest: Number = inf, limit: int | None = None, reverse: bool = False
     ) -> dict[str, float]:
-        """Members and scores from `lowest` to `highest`, both included; `reverse`: the highest first."""
+        """Return the members with scores from `lowest` to `highest`, inclusive. With `reverse`, the highest comes
+        first."""
         return await self._do(self._commands.between(lowest, highest, limit, reverse))
 
     async def size(self) -> int:

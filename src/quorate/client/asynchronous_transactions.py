@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class Transaction:
-    """What the function of `Client.transaction` receives."""
+    """A running transaction, which `Client.transaction` passes to its function."""
 
     def __init__(self, calls: AsyncCalls, log: TransactionLog, time: TransactionTime) -> None:
         self._calls = calls
@@ -76,7 +76,7 @@ Function = Callable[[Transaction], Coroutine[Any, Any, T]]
 
 
 async def run_transaction(calls: AsyncCalls, function: Function[T], timeout_ms: float | None) -> T:
-    """See `Client.transaction`."""
+    """Run `function` and commit its writes, repeating both after a conflict. Implements `Client.transaction`."""
     time = TransactionTime(monotonic() * 1000, None if timeout_ms is None else commands.check_timeout(timeout_ms))
     snapshot: Replies | None = None
     while True:
@@ -87,7 +87,7 @@ async def run_transaction(calls: AsyncCalls, function: Function[T], timeout_ms: 
             log.close(failed=True)
             raise
         except Exception:
-            # The error may come from reads that never held together.
+            # Validate the reads before raising, because the error may have come from an inconsistent view of the keys.
             log.close(failed=True)
             snapshot = await _commit(calls, log, time)
             if snapshot is None:
@@ -104,7 +104,7 @@ async def run_transaction(calls: AsyncCalls, function: Function[T], timeout_ms: 
 
 
 async def _commit(calls: AsyncCalls, log: TransactionLog, time: TransactionTime) -> Replies | None:
-    """None: it is done. After a conflict, what the keys hold now."""
+    """Commit the transaction. Return None on success, or the keys' current values after a conflict."""
     commit = log.command()
     if commit is None:
         return None

@@ -24,7 +24,7 @@ class Changes:
         self._codec = codec
         self._follow = follow
         self.cursor = cursor
-        """Store it after you have handled a change, or when the iteration has ended. It may repeat some changes."""
+        """The position to resume from. Store it after handling a change. Resuming may repeat some changes."""
 
     def __iter__(self) -> Iterator[Change]:
         repeats = Repeats()

@@ -78,7 +78,7 @@ class Index:
         reverse: bool = False,
         cursor: str = "",
     ) -> tuple[list[tuple[str, Got]], str]:
-        """(a page of a query, where the next one begins). Only an empty cursor marks the last page."""
+        """Return one page of a `query`, and the cursor of the next page. Only an empty cursor marks the last page."""
         conditions = {b"EQ": value, b"FROM": start, b"TO": stop}
         command = query_command(self._bucket, self._name, conditions, commands.page_size(limit), reverse, cursor)
         reply = self._calls.execute(command, self._bucket, commands.patient_ms(self._calls.timeout_ms))

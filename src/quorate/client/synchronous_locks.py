@@ -30,7 +30,7 @@ class Lock:
     __slots__ = ("_bucket", "_lease")
 
     def __init__(self, bucket: Any, lease: Lease) -> None:
-        """`bucket`: one without a codec."""
+        """Create a lock in `bucket`, which must have no codec."""
         self._bucket = bucket
         self._lease = lease
 
@@ -41,7 +41,8 @@ class Lock:
 
     @property
     def seconds_left(self) -> float:
-        """When the lock ends, as far as this process can tell: it may have been suspended since."""
+        """The time until the lock expires, by this process's clock. The process may be suspended at any moment after
+        that."""
         return self._lease.seconds_left
 
     def acquire(self) -> int:

@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 class Transaction:
-    """What the function of `Client.transaction` receives."""
+    """A running transaction, which `Client.transaction` passes to its function."""
 
     def __init__(self, calls: SyncCalls, log: TransactionLog, time: TransactionTime) -> None:
         self._calls = calls
@@ -73,7 +73,7 @@ Function = Callable[[Transaction], T]
 
 
 def run_transaction(calls: SyncCalls, function: Function[T], timeout_ms: float | None) -> T:
-    """See `Client.transaction`."""
+    """Run `function` and commit its writes, repeating both after a conflict. Implements `Client.transaction`."""
     time = TransactionTime(monotonic() * 1000, None if timeout_ms is None else commands.check_timeout(timeout_ms))
     snapshot: Replies | None = None
     while True:
@@ -84,7 +84,7 @@ def run_transaction(calls: SyncCalls, function: Function[T], timeout_ms: float |
             log.close(failed=True)
             raise
         except Exception:
-            # The error may come from reads that never held together.
+            # Validate the reads before raising, because the error may have come from an inconsistent view of the keys.
             log.close(failed=True)
             snapshot = _commit(calls, log, time)
             if snapshot is None:
@@ -101,7 +101,7 @@ def run_transaction(calls: SyncCalls, function: Function[T], timeout_ms: float |
 
 
 def _commit(calls: SyncCalls, log: TransactionLog, time: TransactionTime) -> Replies | None:
-    """None: it is done. After a conflict, what the keys hold now."""
+    """Commit the transaction. Return None on success, or the keys' current values after a conflict."""
     commit = log.command()
     if commit is None:
         return None

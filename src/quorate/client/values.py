@@ -1,10 +1,8 @@
-"""Values: Python objects to bytes with a content type, and back, and what a get returns.
+"""Converts between Python objects and stored bytes, and defines the result of a get.
 
-`bytes` and `str` pass through, JSON is the default for the rest, and a codec takes over wherever one is given. The
-content type travels with the value, so a reader decodes by what was written, not by what it expects.
-
-JSON is the standard library's: what it writes it reads back equal, big integers included. Rejected: a faster encoder
-that turns NaN into null without a word.
+`bytes` and `str` are stored as they are, and other values as JSON, unless a codec is given. The content type is stored
+with the value, and decides how it is decoded. JSON uses the standard library, which round-trips big integers, and can
+refuse NaN instead of writing null.
 """
 
 from __future__ import annotations
@@ -29,16 +27,16 @@ class Codec(Protocol):
     """How to write and read values that are neither bytes, text nor JSON."""
 
     def encode(self, value: Any) -> tuple[bytes, str]:
-        """(bytes, content type) of `value`."""
+        """Return the bytes and the content type with which `value` is stored."""
         ...
 
     def decode(self, data: bytes, content_type: str) -> Any: ...
 
 
 def encode_value(value: Any, content_type: str | None, codec: Codec | None) -> tuple[bytes, str]:
-    """(bytes, content type) to store; raises `CallerError` if there is no way to write `value`.
+    """Return the bytes and the content type for `value`. Raises `CallerError` if it cannot be encoded.
 
-    An empty content type means `application/octet-stream`. `content_type` overrides what the value's type implies.
+    An empty content type means `application/octet-stream`. `content_type` overrides the one that the value implies.
     """
     if codec is not None:
         data, implied = codec.encode(value)
@@ -57,7 +55,7 @@ def encode_value(value: Any, content_type: str | None, codec: Codec | None) -> t
 
 
 def decode_value(data: bytes, content_type: str, codec: Codec | None) -> Any:
-    """The object in `data`; bytes as they are if the content type is none that we know."""
+    """Decode `data` according to its content type. For an unknown content type, return the bytes unchanged."""
     if codec is not None:
         return codec.decode(data, content_type)
     if not content_type or content_type == BYTES_TYPE:
@@ -94,9 +92,10 @@ def _encode_as_json(value: Any) -> bytes:
 
 
 def _check_names(value: Any) -> None:
-    """Refuse what would come back with other names: JSON's are text, and 1 and "1" would become one."""
+    """Refuse dictionaries with keys that are not strings. JSON would convert them, and merge 1 with "1"."""
     containers = [value]
-    for container in containers:  # It grows.
+    # The loop appends nested containers to this list, so it visits all of them without recursion.
+    for container in containers:
         if isinstance(container, dict):
             for name in container:
                 if not isinstance(name, str):
@@ -117,11 +116,11 @@ class Sibling:
     ) -> None:
         self.data = data
         self.content_type = content_type
-        """As it was written; empty means application/octet-stream."""
+        """The content type that the value was written with. Empty means application/octet-stream."""
         self.last_modified_ms = last_modified_ms
-        """Unix milliseconds, by the hybrid logical clock of the node that took the write."""
+        """When the value was written, in Unix milliseconds, by the coordinator's hybrid logical clock."""
         self.expires_ms = expires_ms
-        """Unix milliseconds; 0: never."""
+        """When the value expires, in Unix milliseconds. 0 means never."""
         self._codec = codec
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -129,7 +128,7 @@ class Sibling:
 
     @property
     def value(self) -> Any:
-        """Raises `CallerError` if the bytes are not what their content type says."""
+        """The decoded value. Raises `CallerError` if the bytes do not match their content type."""
         return decode_value(self.data, self.content_type, self._codec)
 
     @property
@@ -141,13 +140,13 @@ class Sibling:
 
 
 class Got:
-    """What a get found. Falsy when there is no value; `context` is what to pass to the put that replaces it."""
+    """The result of a get. It is falsy if the key is absent. Pass its `context` to the put that replaces the value."""
 
     __slots__ = ("_codec", "_rows", "context")
 
     def __init__(self, context: str, rows: list[list[Any]], codec: Codec | None = None) -> None:
         self.context = context
-        """Opaque. There is one for an absent key too."""
+        """An opaque token for the versions that this get has seen. An absent key has one too."""
         self._rows = rows
         self._codec = codec
 
@@ -158,7 +157,7 @@ class Got:
         return bool(self._rows)
 
     def __len__(self) -> int:
-        """How many siblings there are: 0 absent, 1 a value, more a conflict."""
+        """Return the number of siblings: 0 if the key is absent, and more than 1 after concurrent writes."""
         return len(self._rows)
 
     @property
@@ -171,7 +170,7 @@ class Got:
 
     @property
     def value(self) -> Any:
-        """The value; None when absent; raises `SiblingsError` if there are several."""
+        """The key's value, or None if it is absent. Raises `SiblingsError` if there are several."""
         if not self._rows:
             return None
         if len(self._rows) > 1:
@@ -212,7 +211,7 @@ def not_met(verb: str, reply: list[Any], codec: Codec | None) -> ConditionNotMet
 
 
 def always_outrun(last: ConditionNotMet) -> ConditionNotMet:
-    """The error for an update that had no more time, after `last`."""
+    """Return the error for an update that lost every race until its time ran out. `last` is its last conflict."""
     return ConditionNotMet(
         "the update was not done: other clients have changed the key before each attempt could write. Repeat it, allow "
         "more time with timeout_ms, or use a counter",
@@ -221,9 +220,9 @@ def always_outrun(last: ConditionNotMet) -> ConditionNotMet:
 
 
 def merged_value(got: Got, merge: Callable[[Any, Any], Any] | None) -> Any:
-    """The one value to go on from: None when absent, several folded by `merge` in an order all readers share.
+    """Return the single value in `got`, or None. Siblings are combined with `merge`, in the same order for all readers.
 
-    Raises `SiblingsError` if there are several and no `merge`.
+    Raises `SiblingsError` if there are siblings and no `merge`.
     """
     if len(got) > 1 and merge is not None:
         return reduce(merge, [sibling.value for sibling in got.siblings])

@@ -1,11 +1,10 @@
-"""A node's configuration: a TOML file, overridden by command-line flags, checked as a whole before anything starts.
+"""A node's configuration: a TOML file, overridden by command-line flags, and checked before anything starts.
 
-Every field has the same name in the file and (with dashes) on the command line. An unknown key is an error, since a
-misspelt one would silently mean the default. What a node has to know for life (its identity) is not here but in its
-data directory.
+Every field has the same name in the file and, with dashes, on the command line. An unknown key is an error, because a
+misspelled one would silently mean the default. The node's identity is in its data directory instead.
 
-Safety rule: a listener that other machines can reach needs authentication, a password for clients and a secret
-between nodes. `insecure` lifts the rule, and the node says so in its log at every start.
+A port that other machines can reach needs authentication: a password for clients, and a secret between nodes.
+`insecure` lifts this rule, and the node then logs a warning at every start.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ LABEL_LENGTH_MAX = 255
 GRACE_MIN_S = 5
 GRACE_MAX_S = 366 * 86_400
 REQUEST_TIMEOUT_SETTING_MAX_MS = REQUEST_TIMEOUT_MAX_MS // 2
-"""Large writes get more time on top."""
+"""The highest allowed `request_timeout_ms`. It is half of the absolute limit, because large writes get extra time."""
 
 
 class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -167,7 +166,7 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
 
 
 def load_configuration(path: Path | None, flags: Mapping[str, Any]) -> NodeConfiguration:
-    """The file's settings with `flags` (those that are not None) on top; raises `StartupError`."""
+    """Read the configuration file, and override it with the `flags` that are not None. Raises `StartupError`."""
     settings = _read_toml(path) if path is not None else {}
     if "new_cluster" in settings:
         raise StartupError(f"new_cluster in {path}: remove it, and use --new-cluster for the first start only")
@@ -192,9 +191,9 @@ def load_configuration(path: Path | None, flags: Mapping[str, Any]) -> NodeConfi
 
 
 def check_exposure(listen: Mapping[str, str], password: str, secret: bytes, insecure: bool) -> str | None:
-    """Refuse listeners that others can reach without authentication; raises `StartupError`.
+    """Raise `StartupError` if other machines could reach a port in `listen` without authentication.
 
-    `listen`: what → address. Returns a warning to log if `insecure` let them through, None if all is well.
+    With `insecure`, return a warning to log instead. Return None if all ports are protected.
     """
     exposed = [f"{what} {text}" for what, text in listen.items() if not is_loopback(parse_address(text, what)[0])]
     if not exposed or (password and secret):
@@ -211,7 +210,7 @@ def check_exposure(listen: Mapping[str, str], password: str, secret: bytes, inse
 
 
 def clear_text_warning(listen: Mapping[str, str], tls: bool, optional: bool) -> str | None:
-    """What to log if clients on other machines can connect without TLS; None if they cannot. `listen`: as above."""
+    """Return a warning if clients on other machines can reach a port in `listen` without TLS, or else None."""
     addresses = [listen[what] for what in ("client", "http")]
     exposed = [address for address in addresses if not is_loopback(parse_address(address)[0])]
     if not exposed or (tls and not optional):
@@ -221,7 +220,7 @@ def clear_text_warning(listen: Mapping[str, str], tls: bool, optional: bool) -> 
 
 
 def check_advertised(listen: str, advertise: str, what: str) -> str:
-    """The address that others are told: `advertise`, or `listen` unless that is a wildcard (`StartupError`)."""
+    """Return the address to advertise: `advertise`, or else `listen`. Raises `StartupError` if that is a wildcard."""
     if advertise:
         parse_address(advertise, f"{what}_advertise")
         return advertise
@@ -234,7 +233,8 @@ def check_advertised(listen: str, advertise: str, what: str) -> str:
 
 
 def decode_secret(text: str) -> bytes:
-    """The bytes of a secret: hexadecimal digits if it is such, else the text itself; raises `StartupError`."""
+    """Decode a secret from hexadecimal digits, or else use the text itself. Raises `StartupError` if it is
+    unsuitable."""
     try:
         secret = bytes.fromhex(text)
     except ValueError:
@@ -328,7 +328,7 @@ def check_configuration(configuration: NodeConfiguration) -> None:
 
 
 def _check_others(configuration: NodeConfiguration) -> None:
-    """What is said of the other nodes."""
+    """Check the settings that name other nodes: `join` and `peers`."""
     for name in ("join", "peers"):
         addresses = getattr(configuration, name)
         for text in addresses:
@@ -357,7 +357,8 @@ def _check_labels(configuration: NodeConfiguration) -> None:
         text = getattr(configuration, what)
         if len(text) > length_max or not text.isprintable():
             raise StartupError(f"a node's {what} has at most {length_max} printable characters; got {text[:64]!r}")
-    if "," in configuration.region:  # Buckets name their regions so: eu,us.
+    # A region's name cannot have a comma, because buckets list their regions as "eu,us".
+    if "," in configuration.region:
         raise StartupError(f"a region's name has no comma; got '{configuration.region}'")
     if configuration.weight is not None and not 1 <= configuration.weight <= MEMBER_WEIGHT_MAX:
         raise StartupError(f"weight must be from 1 to {MEMBER_WEIGHT_MAX}; got {configuration.weight}")

@@ -92,7 +92,7 @@ if TYPE_CHECKING:
     from quorate.server.directory.healing import StoreHealing
 
 FILES_WANTED = CLIENT_CONNECTIONS_MAX + HTTP_CONNECTIONS_MAX + PEER_CONNECTIONS_MAX + 2_048
-"""Descriptors: all connections that the limits allow, and plenty for the store."""
+"""The number of file descriptors that a node asks for: all allowed connections, and plenty for the store."""
 
 log = logging.getLogger("quorate.server")
 
@@ -142,7 +142,8 @@ def run_node(
             except DamagedStore as damage:
                 assert healing is not None, "only a store on a disk can be damaged"
                 healing.rebuild(damage)
-            gc.unfreeze()  # The stopped node's caches must not stay in memory.
+            # Let the garbage collector free the stopped node's objects, or its caches would stay in memory.
+            gc.unfreeze()
     finally:
         directory.close()
 
@@ -168,8 +169,8 @@ def _start(
     if others and not joins:
         tls_of_peers, secret = peer_tls(configuration), configuration.secret
         check_membership(others, standing.identity, standing.cluster, tls_of_peers, secret)
-    # The transport binds the peer port itself; here it is only asked whether it can. Keeping it would leave peers
-    # that connect too early in a queue that is not served yet.
+    # Only test that the peer port is free, as the transport binds it later. Early peers would wait in an unserved
+    # queue.
     bind(standing.listen["peer"], "peer").close()
     with bind(standing.listen["client"], "client") as clients, bind(standing.listen["http"], "HTTP client") as web:
         for warning in standing.warnings:
@@ -182,7 +183,7 @@ def _start(
 
 
 class NodeProcess:
-    """The parts of a running node, in the order in which they are made and (reversed) taken down."""
+    """Builds the parts of a running node, serves, and shuts them down in reverse order."""
 
     def __init__(
         self,
@@ -199,7 +200,7 @@ class NodeProcess:
     ) -> None:
         self._tls = tls
         self._healing = healing
-        """None if the data is in memory."""
+        """The healer of a damaged store, or None with the memory engine."""
         self._peer_certificate = PeerCertificate(configuration)
         self._tasks: list[asyncio.Task[None]] = []
         self._supervised = supervised
@@ -237,7 +238,7 @@ class NodeProcess:
         finally:
             for task in self._tasks:
                 task.cancel()
-            scheduler.close()  # Whatever is under way ends here, and not at the closed store.
+            scheduler.close()  # Cancel all pending callbacks first, so that none of them reaches the closed store.
             if self._compactor is not None:
                 self._compactor.stop()
             try:
@@ -300,7 +301,7 @@ class NodeProcess:
         if backups is not None:
             backups.stop()
         await copy.written()
-        node.stop()  # Last: the hash trees that it saves must stay true.
+        node.stop()  # Stop the node last, so that no write changes the store after it has saved its hash trees.
 
     async def _connect_peers(self, node: Node, transport: TcpTransport) -> None:
         transport.set_members(node.ring().members, node.ring().departed)
@@ -340,7 +341,7 @@ class NodeProcess:
         node.watch_ring(lambda _ring: follow())
 
     def _follow_ring(self, node: Node, transport: TcpTransport) -> RingCopy:
-        """Have each newer ring written down, and its secrets used; and certificates that were renewed."""
+        """Store each new ring in the cluster file, and pass new secrets and renewed certificates to the transport."""
         self._peer_certificate.use = transport.use_tls
         self._reloading.read_files.append(self._peer_certificate.reload)
         self._tasks.append(asyncio.create_task(self._peer_certificate.follow_files()))
@@ -353,7 +354,7 @@ class NodeProcess:
         return copy
 
     def _make_changeable(self, node: Node, resp: RespServer, http: HttpServer) -> None:
-        """Have the running parts follow changes of the configuration."""
+        """Register the running parts for changes of the configuration."""
 
         def apply(configuration: NodeConfiguration) -> None:
             node.set_limits(
@@ -421,7 +422,7 @@ class NodeProcess:
     def _make_interfaces(
         self, node: Node, clock: Clock, scheduler: LoopScheduler, backups: BackupService | None
     ) -> tuple[RespServer, HttpServer]:
-        """What clients talk to: the Redis protocol, and HTTP."""
+        """Create the servers for clients: the Redis protocol, and HTTP."""
         own = self._standing.own
         logins = make_logins(node, clock, scheduler, self._standing.cluster.password)
         resp = RespServer(
@@ -430,7 +431,8 @@ class NodeProcess:
             scheduler,
             logins=logins,
             value_bytes_max=self._configuration.value_bytes_max,
-            # Of few files clients get half, and those about to be turned away a quarter: never the store's.
+            # With a low file limit, clients get half of the descriptors and refused ones a quarter, so the store keeps
+            # its share.
             connections_max=min(CLIENT_CONNECTIONS_MAX, self._files // 2),
             backups=backups,
             memory=node.load.memory,
@@ -448,7 +450,8 @@ class NodeProcess:
             assets=load_assets(),
             local=self._supervision,
             value_bytes_max=self._configuration.value_bytes_max,
-            # Of what the clients of the Redis protocol have left, half is for the store and the peers.
+            # HTTP gets half of the remaining quarter of the descriptors, which leaves the rest for the store and the
+            # peers.
             connections_max=min(HTTP_CONNECTIONS_MAX, self._files // 8),
             memory=node.load.memory,
         )
@@ -456,7 +459,7 @@ class NodeProcess:
         return resp, http
 
     def _facts(self, node: Node, lag: LoopLag, resp: RespServer, http: HttpServer) -> Facts:
-        """What one scrape of the metrics reads."""
+        """Gather the node's state for one scrape of the metrics."""
         identity, ring = self._standing.identity, read_ring(node.ring())
         peer_valid_s = self._peer_certificate.tls.valid_s
         return Facts(
@@ -506,9 +509,9 @@ class NodeProcess:
         return self._store
 
     def _check_store(self, node: Node) -> None:
-        """The store has a ring of its own, which is, or was, this node's (a store moved between directories is not).
+        """Refuse a store whose ring shows that it belongs to another node, as after a move between directories.
 
-        The ring need not have this node any more: one that has left may still have something to hand over.
+        The ring need not list this node any more, because a node that has left may still have data to hand over.
         """
         identity, ring = self._standing.identity, node.ring()
         ids = {gone.number: gone.id for gone in ring.departed} | {member.number: member.id for member in ring.members}
@@ -519,7 +522,7 @@ class NodeProcess:
             )
 
     def _on_departed(self, node: Node) -> None:
-        """The node is no member any more, and has handed over what it had."""
+        """Retire the directory and stop, because the node has left the cluster and handed over all its data."""
         if node.storage.withheld.buckets:
             self._stop_withholding(sorted(node.storage.withheld.buckets))
             return
@@ -538,7 +541,8 @@ class NodeProcess:
         self._stopping.set()
 
     def _stop_withholding(self, buckets: list[bytes]) -> None:
-        """The directory is not retired, so that the operator can still have the rest handed over."""
+        """Stop without retiring the directory, so that the operator can still have the withheld `buckets` handed
+        over."""
         log.warning(
             "this node was given up, and stops. It has handed over all its data except %s, where that could apply part"
             " of a transaction. Those keys stay in %s. To hand them over regardless, start the node with"
@@ -552,7 +556,8 @@ class NodeProcess:
         """A member has permanently refused this node: it was removed, or is a copy that runs beside its original."""
         identity = self._standing.identity
         if any(gone.id == identity.node_id for gone in node.ring().departed):
-            # It has left in good order, and only its last connection went before it did.
+            # The node has left in the normal way, and a member has closed the last connection before it noticed that
+            # itself.
             self._on_departed(node)
             return
         log.error("stopping, because %s", reason)
@@ -580,8 +585,8 @@ class NodeProcess:
 
     def _report_peers(self, node: Node) -> None:
         members = [member for member in node.ring().members if member.number != node.self_number()]
-        # Callers wait for nodes that can serve, which new nodes can after they have exchanged introductions.
-        # Suspicion is left out: it ends without a change of peers, so no event would report its end.
+        # Report peers only once the node can serve, because callers wait for this event. Ignore suspicion: it ends
+        # without a change of connections, so no later event would report its end.
         connected = [member.name for member in members if node.serves and node.connected(member.number)]
         self._events.emit("peers", connected=connected)
 
@@ -608,7 +613,7 @@ def _log_as(configuration: NodeConfiguration, name: str, attached: bool) -> None
 
 
 def _member_of(node: Node) -> Member | None:
-    """This node in the ring, if it is still there."""
+    """Return this node's entry in the ring, or None if it is no longer a member."""
     return next((member for member in node.ring().members if member.number == node.self_number()), None)
 
 

@@ -1,8 +1,6 @@
-"""The metrics of one node, for Prometheus to scrape: the table of `series`, read at that moment.
+"""Serves a node's metrics to Prometheus, by reading every series in `series` during each scrape.
 
-A custom collector rather than counters of the library: those take a lock for every increment, which the hot path would
-pay for, and they would have to be kept in step with what the node counts for `status` anyway. The library still does
-what it is for: names and help texts checked, label values escaped, the text format, and the metrics of the process.
+It uses a custom collector, because the library's own counters take a lock for every increment.
 """
 
 from __future__ import annotations
@@ -18,18 +16,18 @@ from quorate.adapters.metrics.series import SERIES, Series
 from quorate.base.measures import BOUNDS_MS, LatencyHistogram
 
 REGIONAL = "quorate_region_"
-"""Series of this name are left out where there is one region."""
+"""Series with this prefix are left out if the cluster has only one region."""
 _BOUNDS = [repr(bound / 1000) for bound in BOUNDS_MS]
 
 
 class NodeCollector(Collector):
-    """Gives the series of one node. `facts` is asked once for each scrape."""
+    """Collects the series of one node. It calls `facts` once for each scrape."""
 
     def __init__(self, facts: Callable[[], Facts]) -> None:
         self._facts = facts
 
     def describe(self) -> list[Metric]:
-        """Nothing: the names are known from the table, and the node need not be asked for them."""
+        """Return no descriptions, so that the library does not scrape the node when the collector is registered."""
         return []
 
     def collect(self) -> Iterator[Metric]:
@@ -39,7 +37,7 @@ class NodeCollector(Collector):
 
 
 class Metrics:
-    """What /metrics answers."""
+    """Produces the response to `GET /metrics`."""
 
     def __init__(self, facts: Callable[[], Facts]) -> None:
         self._registry = CollectorRegistry()
@@ -48,7 +46,7 @@ class Metrics:
         GCCollector(registry=self._registry)
 
     def scrape(self) -> tuple[str, bytes]:
-        """(content type, text)."""
+        """Return the content type and the body of the response."""
         return CONTENT_TYPE_LATEST, generate_latest(self._registry)
 
 
@@ -66,7 +64,7 @@ def _family(series: Series, facts: Facts) -> Metric:
 
 
 def _cumulative(histogram: LatencyHistogram) -> list[tuple[str, float]]:
-    """The buckets as the text format has them: how many requests took at most so many seconds."""
+    """Convert `histogram` to Prometheus buckets: each upper bound in seconds, and the number of requests within it."""
     total = 0
     buckets: list[tuple[str, float]] = []
     for bound, count in zip([*_BOUNDS, "+Inf"], histogram.counts, strict=True):

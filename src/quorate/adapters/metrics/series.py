@@ -18,12 +18,12 @@ from quorate.adapters.metrics.facts import Facts
 from quorate.base.measures import LatencyHistogram
 
 Sample = tuple[tuple[str, ...], Any]
-"""(values of the labels, value); of a histogram the value is a `LatencyHistogram`."""
+"""The label values and the value of one sample. The value of a histogram is a `LatencyHistogram`."""
 Read = Callable[[Facts], Iterable[Sample]]
 
 
 class Series(msgspec.Struct, frozen=True):
-    """One metric."""
+    """The declaration of one metric: its name, type and help text, and how to read it."""
 
     name: str
     kind: Literal["counter", "gauge", "histogram"]
@@ -31,7 +31,7 @@ class Series(msgspec.Struct, frozen=True):
     read: Read
     labels: tuple[str, ...] = ()
     advice: str = ""
-    """When it is bad, and what to do then."""
+    """Advice for the manual: which values indicate a problem, and what the operator should do."""
 
 
 def _one(value: Callable[[Facts], float | None]) -> Read:
@@ -47,7 +47,7 @@ def _event(event: str) -> Read:
 
 
 def _counted(name: str, event: str, help_text: str, advice: str = "") -> Series:
-    """A counter that is one of the node's own."""
+    """Declare a counter that exports the node's own count of `event`."""
     return Series(name, "counter", help_text, _event(event), (), advice)
 
 
@@ -78,7 +78,8 @@ def _regions(value: Callable[[dict[str, Any]], float | None]) -> Read:
 
 
 def _lag_s(behind: dict[str, Any]) -> float | None:
-    """Writes that wait for the region are later there than those that are on their way."""
+    """Return a region's replication lag. Queued writes count if there are any, as they are older than those in
+    flight."""
     delay_s = None if behind["delay_ms"] is None else behind["delay_ms"] / 1000
     return max(behind["hints_s"], delay_s or 0.0) if behind["hints"] else delay_s
 
@@ -110,7 +111,7 @@ SERIES: tuple[Series, ...] = (
         _one(lambda facts: float(not facts.report["not_ready_because"])), (),
         "0 for long: the response of `/readyz` names the reason, such as members that cannot be reached.",
     ),
-    # Requests
+    # Metrics of client requests.
     Series(
         "quorate_requests_total", "counter",
         "Requests that this node coordinated or refused, by kind (get or put; deletes are puts) and result.",
@@ -171,7 +172,7 @@ SERIES: tuple[Series, ...] = (
     _counted("quorate_get_conflicts_total", "resp_get_conflict",
              "Redis GETs that found siblings and returned the newest.",
              "Growing: merge siblings with KV.GET, or set `conflicts=lww`."),
-    # DynamoDB's API
+    # Metrics of the DynamoDB API.
     _counted("quorate_dynamodb_requests_total", "dynamodb_requests",
              "Requests to DynamoDB's API that this node has answered."),
     _counted("quorate_dynamodb_refusals_total", "dynamodb_refusals",
@@ -180,7 +181,7 @@ SERIES: tuple[Series, ...] = (
              "Rising: items have no majority of their replicas. See `quorate status`."),
     _counted("quorate_dynamodb_expired_items_total", "dynamodb_expired_items",
              "Items that this node has deleted because their time to live had passed."),
-    # Transactions
+    # Metrics of transactions.
     _counted("quorate_transaction_commits_total", "transaction_commits",
              "Transactions, scripts and commands on lists or on several keys that this node has completed."),
     _counted("quorate_transaction_retries_total", "transaction_retries",
@@ -195,7 +196,7 @@ SERIES: tuple[Series, ...] = (
     ),
     _counted("quorate_intents_recovered_total", "intents_recovered",
              "Intents of dead or stalled coordinators that this node has resolved in the background."),
-    # Hints
+    # Metrics of hinted handoff.
     Series(
         "quorate_hints", "gauge", "Hints on this node, by the replica that they are for.",
         _per_replica("hints"), ("home",),
@@ -213,7 +214,7 @@ SERIES: tuple[Series, ...] = (
              "Growing: a member has been down for hours. Start, replace or remove it."),
     _counted("quorate_hints_lost_total", "hints_lost", "Hints that could not be kept.",
              "Growing: the disk is full or failing, or hints have reached their limit."),
-    # Regions
+    # Metrics of cross-region replication.
     Series(
         "quorate_region_lag_seconds", "gauge",
         "How far another region is behind the writes of this node; absent in clusters with one region.",
@@ -225,7 +226,7 @@ SERIES: tuple[Series, ...] = (
         _regions(lambda behind: behind["hints"]), ("region",),
         "Growing: the region is unreachable. Above half of `quorate_hints_bytes_max`, anti-entropy repairs it.",
     ),
-    # Healing
+    # Metrics of anti-entropy and other repairs.
     _counted("quorate_anti_entropy_exchanges_total", "exchanges", "Exchanges that this node started."),
     _counted("quorate_anti_entropy_exchanges_failed_total", "exchanges_given_up", "Exchanges that did not finish.",
              "All of them: the peers are unreachable or overloaded."),
@@ -274,7 +275,7 @@ SERIES: tuple[Series, ...] = (
     _counted("quorate_missed_collections_total", "collections_missed_here",
              "Partitions in which this store was older than its peers and had to be compared.",
              "Above 0: the node's disk was restored from a snapshot or a copy."),
-    # Membership
+    # Metrics of the ring and its members.
     Series("quorate_ring_version", "gauge", "Version of the ring that this node uses.",
            _one(lambda facts: facts.report["ring_version"]), (),
            "Different between nodes for long: some of them cannot reach each other."),
@@ -294,14 +295,14 @@ SERIES: tuple[Series, ...] = (
            _transfer("partitions_left"), (), "Not falling: `quorate transfers` shows what it waits for."),
     Series("quorate_transfer_received_bytes", "gauge", "Data received for the current change.",
            _transfer("received_bytes")),
-    # Users
+    # Metrics of logins.
     _counted("quorate_logins_total", "logins_accepted", "Connections that have logged in."),
     _counted("quorate_logins_refused_total", "logins_refused", "Logins that were refused.",
              "Growing: a client guesses passwords, or has an old one. The audit log has its address."),
     _counted("quorate_requests_denied_total", "requests_denied", "Requests for which the user has no right.",
              "Growing: an application uses a bucket that its user may not use. The audit log names both."),
     _counted("quorate_operator_actions_total", "operator_actions", "Actions of operators, as in the audit log."),
-    # The machine
+    # Metrics of the disk and the process.
     Series("quorate_storage_bytes", "gauge", "Approximate size of the records on disk.",
            _one(lambda facts: facts.report["data_bytes"])),
     Series("quorate_disk_used_bytes", "gauge", "Size of the store's tables and logs, including garbage.",
@@ -337,12 +338,12 @@ SERIES: tuple[Series, ...] = (
            "More than a second from the clock of Prometheus: run chrony or systemd-timesyncd on all machines."),
     Series("quorate_uptime_seconds", "gauge", "Time since this process started.",
            _one(lambda facts: facts.report["uptime_s"])),
-    # Names of the first release
+    # These metrics keep the names that the first release exported.
     _counted("quorate_writes_stood_in_total", "writes_to_fallbacks",
              "Earlier name of `quorate_writes_to_fallbacks_total`."),
     Series("quorate_trees_unready", "gauge", "Earlier name of `quorate_trees_being_built`.", _trees_being_built),
     Series("quorate_hints_expired_total", "counter", "Always 0: hints do not expire.", _one(lambda _: 0)),
-    # Everything else
+    # One labelled metric exports all of the node's counters.
     Series("quorate_events_total", "counter", "All counters in `quorate status --json`, by name.",
            lambda facts: [((event,), count) for event, count in facts.report["counters"].items()], ("event",)),
 )  # fmt: skip

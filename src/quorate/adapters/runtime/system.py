@@ -1,17 +1,14 @@
-"""The machine's own clocks and randomness, and the asyncio loop as a scheduler.
+"""Implements the clock, randomness and scheduler ports with the operating system and the asyncio event loop.
 
-The loop's own timers would not do for the port: asyncio runs timers of equal deadline in no fixed order, and libuv
-rounds to milliseconds against a clock that stands still within a turn, so a timer that is set late in a long turn fires
-early. So `LoopScheduler` keeps a heap of (deadline, order of creation) and wakes up by one loop timer.
+`LoopScheduler` keeps its own heap of timers and uses one timer of the event loop. asyncio runs timers with equal
+deadlines in no fixed order, and libuv fires a timer early if it was set late in a long iteration.
 
 Invariants:
-- no callback runs before its deadline by the monotonic clock; equal deadlines run in the order they were made;
-- a callback made during a wake-up waits for the next one, so a timer that renews itself with no delay cannot hold the
-  loop;
-- a callback that raises does not keep the others from running;
-- cancelled timers are at most about half of the heap: whoever cancels what he makes does not grow it;
-- after `close` no callback runs. A stopped node has dozens of timers and unfinished protocols, and its store is closed.
-  They all end here, so that none of them needs a switch of its own.
+- No callback runs before its deadline. Callbacks with equal deadlines run in the order of their creation.
+- A callback that is scheduled during a wake-up waits for the next one, so a timer cannot monopolise the loop.
+- A callback that raises does not prevent the others from running.
+- At most about half of the timers in the heap are cancelled ones.
+- No callback runs after `close`, so a stopped node's timers never reach its closed store.
 """
 
 from __future__ import annotations
@@ -28,11 +25,11 @@ _RESOLUTION_SECONDS: Final = 0.001
 _CANCELLED_MIN_TO_SWEEP: Final = 64
 _time_ns: Final = time_ns
 _monotonic: Final = monotonic
-"""Names that compiled code need not look up each time."""
+"""Compiled code reads `Final` aliases directly, instead of looking up the module's attribute for each call."""
 
 
 class SystemClock:
-    """See `quorate.base.ports.Clock`."""
+    """Implements the `Clock` port with the operating system's clocks."""
 
     __slots__ = ()
 
@@ -44,7 +41,7 @@ class SystemClock:
 
 
 class SystemRng:
-    """See `quorate.base.ports.Rng`. Fast draws are seeded by the operating system; tokens come from it directly."""
+    """Implements the `Rng` port. Numbers come from a fast generator, and tokens from the operating system."""
 
     __slots__ = ("_generator", "random")
 
@@ -60,7 +57,7 @@ class SystemRng:
 
 
 class _Timer:
-    """One entry of the heap. Comparable by deadline, then by order of creation."""
+    """A scheduled callback in the scheduler's heap, ordered by deadline and then by creation."""
 
     __slots__ = ("_scheduler", "callback", "deadline", "order")
 
@@ -74,19 +71,19 @@ class _Timer:
         return self.deadline < other.deadline or (self.deadline == other.deadline and self.order < other.order)
 
     def cancel(self) -> None:
-        """Idempotent; harmless after the callback has run."""
+        """Cancel the timer. This does nothing if it has already run or been cancelled."""
         if self.callback is not None:
             self.callback = None
             self._scheduler.count_cancelled()
 
 
 class LoopScheduler:
-    """See `quorate.base.ports.Scheduler`. To be used on the loop's thread only."""
+    """Implements the `Scheduler` port on an asyncio event loop. Use it only on the loop's thread, except `deliver`."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._soon: list[Callable[[], None]] = []
-        """What runs in the next turn."""
+        """The callbacks to run in the next iteration of the event loop."""
         self._timers: list[_Timer] = []
         self._cancelled = 0
         self._made = 0
@@ -95,7 +92,7 @@ class LoopScheduler:
         self._closed = False
 
     def close(self) -> None:
-        """Run nothing any more, neither what was scheduled nor what will be. Idempotent."""
+        """Drop all scheduled callbacks, and ignore future ones. Safe to call twice."""
         self._closed = True
         for timer in self._timers:
             timer.callback = None
@@ -116,7 +113,7 @@ class LoopScheduler:
     def call_soon(self, callback: Callable[[], None]) -> None:
         if self._closed:
             return
-        # One handle of the loop for all that a turn asks for: a handle costs as much as what most of them call.
+        # All callbacks of an iteration share one asyncio handle, which costs as much as a typical callback.
         if not self._soon:
             self._loop.call_soon(self._run_soon)
         self._soon.append(callback)
@@ -144,11 +141,11 @@ class LoopScheduler:
         return timer
 
     def pending(self) -> int:
-        """Timers that have neither run nor been cancelled."""
+        """Return the number of timers that have neither run nor been cancelled."""
         return len(self._timers) - self._cancelled
 
     def count_cancelled(self) -> None:
-        """A timer of the heap was cancelled; sweep when such timers prevail."""
+        """Count a cancelled timer, and remove all cancelled timers from the heap once they are the majority."""
         self._cancelled += 1
         if self._cancelled >= _CANCELLED_MIN_TO_SWEEP and self._cancelled * 2 > len(self._timers):
             self._timers = [timer for timer in self._timers if timer.callback is not None]
@@ -156,7 +153,7 @@ class LoopScheduler:
             self._cancelled = 0
 
     def _arm(self) -> None:
-        """See to it that the loop wakes us up for the first timer."""
+        """Set the event loop's timer to the earliest deadline in the heap."""
         if not self._timers:
             return
         deadline = self._timers[0].deadline
@@ -164,7 +161,7 @@ class LoopScheduler:
             if self._wake_up_at <= deadline:
                 return
             self._wake_up.cancel()
-        # Rounded up, lest the loop spin until the millisecond has passed.
+        # Round the delay up, or the loop would spin until the millisecond has passed.
         delay_seconds = max(deadline - monotonic() + _RESOLUTION_SECONDS / 2, _RESOLUTION_SECONDS)
         self._wake_up_at = deadline
         self._wake_up = self._loop.call_later(delay_seconds, self._on_wake_up)

@@ -1,8 +1,4 @@
-"""Small files that must never be half there.
-
-A reader finds the old file or the new one, whole, whatever happens in between: the new bytes go to a
-temporary file, are synced, take the name by `rename`, and the directory is synced.
-"""
+"""Replaces small files atomically: after a crash, a reader finds either the whole old file or the whole new one."""
 
 from __future__ import annotations
 
@@ -14,7 +10,7 @@ from quorate._platform import sync_file
 
 
 def replace_file(path: Path, body: bytes, mode: int = 0o600) -> None:
-    """Replace the file at `path`, atomically and durably; raises `OSError` and leaves the old one."""
+    """Replace the file at `path` atomically and durably. If that fails, raise `OSError` and keep the old file."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}.new")
     try:
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)
@@ -34,7 +30,7 @@ def replace_file(path: Path, body: bytes, mode: int = 0o600) -> None:
 
 
 def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable; raises `OSError`."""
+    """Sync a directory, so that files created or renamed in it survive a power cut. Raises `OSError`."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         sync_file(descriptor)

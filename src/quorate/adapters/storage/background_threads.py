@@ -1,16 +1,8 @@
-"""RocksDB's own threads, which flush memtables and merge tables, give way to the loop.
+"""Lowers the priority of RocksDB's flush and compaction threads, so that they do not delay the event loop.
 
-All replicas of a key take the same writes, so their memtables are full at the same moment, and on a machine that has
-few cores for its nodes all of them flushed and merged at once, and the requests waited: 300 ms at the 99.9th percentile
-at two fifths of the peak, every time. On Linux each thread has a niceness of its own; with `NICENESS` such a thread
-gets a tenth of what the loop's gets as long as the loop wants the core, and all of it otherwise.
-
-A thread that has a core keeps it for some milliseconds all the same, and the loops crowd on the other cores meanwhile;
-therefore what these threads do is also cut into portions (`rocksdb_options`).
-
-Rejected: the lowest priority, and the class of idle threads, which keeps the tail shorter than anything else. Under a
-load that never lets up the merging would fall behind until RocksDB stops the writes, and who is not root cannot raise
-a priority again.
+All replicas of a key fill their memtables at the same time, so nodes that share a machine would all flush together.
+With `NICENESS`, Linux gives such a thread a tenth of the event loop's share of a busy core. The lowest priority would
+be too low: under constant load, compactions would fall behind until RocksDB stops all writes.
 """
 
 from __future__ import annotations
@@ -23,8 +15,8 @@ NICENESS: Final = 10
 
 
 def lower_background_priority() -> int:
-    """Lower the priority of RocksDB's threads in this process; how many there are. Harmless when repeated.
+    """Lower the priority of RocksDB's threads in this process, and return their number. Safe to repeat.
 
-    Where threads have no priorities of their own, or cannot be listed, nothing is done.
+    This does nothing on systems where threads have no priorities of their own, or cannot be listed.
     """
     return lower_priority_of_threads("rocksdb", NICENESS)

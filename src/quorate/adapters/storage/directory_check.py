@@ -1,11 +1,8 @@
-"""Is the directory of an open store still there? An open file outlives its name, so RocksDB does not notice.
+"""Detects that the directory of an open store was deleted, unmounted, replaced or made read-only.
 
-A volume is unmounted, a directory is deleted or another one is mounted over it: the process goes on writing to files
-that nobody will find again, and acknowledges what it writes. So the directory is compared, by device and
-inode, with what it was when the store was opened. A file system that has become read-only is reported before the next
-write fails.
-
-Rejected: comparing every file (RocksDB replaces them all the time); inotify (it does not report a lazy unmount).
+RocksDB would not notice: it would keep writing to its open files, and the node would acknowledge writes that no later
+start can find. So the check compares the directory's device and inode with those at the time of opening. inotify would
+miss a lazy unmount.
 """
 
 from __future__ import annotations
@@ -22,7 +19,7 @@ _REMEDY: Final = (
 
 
 class Presence:
-    """The directories of a store, as they are when this is made. Raises `OSError`."""
+    """Remembers the identity of a store's directories, to detect later that they were replaced. Raises `OSError`."""
 
     def __init__(self, directory: Path, database: Path) -> None:
         self._directory = directory
@@ -30,10 +27,8 @@ class Presence:
         self._places = {path: _place(path) for path in (directory, database)}
 
     def check(self, files: bool = True) -> None:
-        """Raises `StorageError` if what is written now would not be found again, or cannot be written.
-
-        Without `files`, only the directories are checked.
-        """
+        """Raise `StorageError` if a directory is gone, replaced or read-only. With `files`, also check the store's
+        files."""
         try:
             replaced = any(_place(path) != place for path, place in self._places.items())
             if files:

@@ -1,7 +1,7 @@
-"""What the disk's errors mean: from RocksDB's and the system's messages to typed errors that name cause and next step.
+"""Translates errors of RocksDB and the operating system into typed errors that name the cause and the next step.
 
-`rocksdict` raises bare `Exception`s, so their text is all there is to tell a full disk from a broken one. The texts are
-those of the C library and of RocksDB's status codes, both stable for decades; an unknown text passes through unchanged.
+`rocksdict` raises a bare `Exception`, so only its text distinguishes a full disk from a broken one. An unknown text
+passes through unchanged.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _NAMES_A_FILE: Final = re.compile(r"\d\.sst\b|MANIFEST-\d")
 
 
 def is_corruption(error: Exception) -> bool:
-    """Does RocksDB say that stored bytes do not match their checksum or structure?"""
+    """True if RocksDB reports that stored bytes do not match their checksum or structure."""
     return str(error).startswith("Corruption")
 
 
@@ -42,13 +42,13 @@ def is_damage(error: Exception) -> bool:
 
 
 def is_lock(error: Exception) -> bool:
-    """Does RocksDB say that someone else has the database open?"""
+    """True if RocksDB reports that another process has the database open."""
     text = str(error)
     return "lock hold by current process" in text or "While lock file" in text
 
 
 def explain(error: Exception) -> str:
-    """The error's text, led by the name of its system error and followed by the next step, where they are known."""
+    """Return the error's text, with the name of its system error and the next step if those are known."""
     text = str(error)
     for phrase, (number, advice) in _ADVICE_BY_TEXT.items():
         if phrase in text:
@@ -57,24 +57,24 @@ def explain(error: Exception) -> str:
 
 
 def read_error(path: Path, error: Exception) -> StorageError:
-    """For a failed get or scan; corruption is `DamagedRecord`, which does not mean that the disk as a whole fails."""
+    """Translate the error of a get or scan. Corruption becomes `DamagedRecord`, since the disk may still work."""
     if is_damage(error):
         return DamagedBlock(f"a stored block in {path} is damaged: {error}", path)
     return StorageError(f"cannot read from {path}: {explain(error)}")
 
 
 def write_error(path: Path, error: Exception) -> StorageError:
-    """For a failed write."""
+    """Translate the error of a failed write."""
     return StorageError(f"cannot write to {path}: {explain(error)}")
 
 
 def sync_error(path: Path, error: Exception) -> StorageError:
-    """For a failed sync of the log, after which nobody knows which writes are on the disk."""
+    """Translate the error of a failed log sync, after which it is unknown which writes are on the disk."""
     return StorageError(f"cannot bring the log of {path} to the disk: {explain(error)}")
 
 
 def damaged_store(path: Path, reason: str) -> DamagedStore:
-    reason = " ".join(reason.split())  # RocksDB's may have several lines.
+    reason = " ".join(reason.split())  # RocksDB's message may have several lines.
     return DamagedStore(
         f"the store in {path} is damaged: {reason}. Move the directory away and start the node with an empty one:"
         " its peers hold the other replicas and will fill it again",
@@ -83,7 +83,7 @@ def damaged_store(path: Path, reason: str) -> DamagedStore:
 
 
 def open_error(path: Path, error: Exception) -> StartupError:
-    """For a store that cannot be opened."""
+    """Translate the error of a store that cannot be opened."""
     if is_lock(error):
         return StartupError(f"the data directory {path} is in use by another process; stop that one or name another")
     if is_damage(error):

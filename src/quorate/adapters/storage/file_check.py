@@ -12,7 +12,7 @@ from quorate.adapters.storage.rocksdb_open import manifest_of
 
 
 def broken_files(database: Path, tables: Mapping[str, int]) -> list[str]:
-    """The files that are missing or have the wrong size. `tables`: name → bytes. Blocks. Raises `OSError`."""
+    """Return the files that are missing or differ from their size in `tables`. Blocks, and raises `OSError`."""
     broken = [name for name, size in tables.items() if _size(database / name) != size]
     manifest = manifest_of(database)
     if manifest is None or not _size(manifest):
@@ -21,7 +21,7 @@ def broken_files(database: Path, tables: Mapping[str, int]) -> list[str]:
 
 
 def put_back(table: Path) -> bool:
-    """Write a deleted table again if this process still has it open. Blocks."""
+    """Restore a deleted table file from this process's open descriptor of it, if there is one. Blocks."""
     source = deleted_open_file(table)
     if source is None or table.exists():
         return False

@@ -1,29 +1,20 @@
-"""The high-water mark: the last write of a store, kept in the machine's memory and not on its disk.
+"""The high-water mark: the position of a store's last write, kept in the machine's shared memory.
 
-A store cannot tell from its own files that it is an older copy of itself. The files of a snapshot are whole, and so is
-a log that was cut off at the end of a write. A store that has forgotten acknowledged writes would vouch for its memory,
-and use event numbers again. So each write is followed by its sequence number, and by the length of RocksDB's
-manifest, in a `MemoryFile`. That file survives the process, but not a restart of the machine:
+A store cannot detect from its own files that it was restored from a snapshot, or has lost the end of its log. It would
+then miss acknowledged writes, and reuse event numbers. So after each write, the engine records RocksDB's sequence
+number and the manifest's length in a file that survives the process, but not a reboot. At the next start:
 
-- the process was killed: the numbers agree, and the store has lost nothing;
-- the machine went down, or the store was moved or copied: there is no such file, and nothing is known;
-- the store was set back to a snapshot, or lost the end of its log: the file knows of a later write, or a later
-  incarnation.
+- If the numbers match the store, only the process died, and nothing is lost.
+- If the file is missing, the machine rebooted or the store was copied, and nothing is known.
+- If the file has a later write or incarnation, the store was rolled back.
 
 Invariants:
-- the number follows the write, so a process that is killed between the two has claimed nothing that is not there;
-- a file is believed only if it is whole and belongs to this user; it names the incarnation of the store that it speaks
-  of;
-- what cannot be written is no witness: a store never fails for want of it.
+- The mark is updated after the write, so it is never ahead of the store.
+- The file is trusted only if it is intact and belongs to this user.
+- A failure to write the mark never fails the store.
 
-It costs a good microsecond a batch. What it does not see is a manifest that lost what was noted down in it after the
-very last write.
-
-Rejected: the file beside the store, with the machine's boot id (a snapshot of a running machine's disk contains both,
-and they agree); the marker in its place (it is renamed and synced, hundreds of times that); a memory map on Linux (a
-write to one on a full file system ends the process); the number of the last sync only (with durability `os`, writes
-are acknowledged before); suspecting the store when there is a table that the manifest does not know (a process that is
-killed while it merges tables leaves some of them, and has lost nothing).
+A file beside the store would not work, because a disk snapshot would roll back both. A memory map would end the process
+if the file system is full.
 """
 
 from __future__ import annotations
@@ -41,29 +32,29 @@ from quorate._platform import MEMORY_FOLDER, MemoryFile, read_memory_file, remov
 
 MEMORY: Final = MEMORY_FOLDER
 STALE_FILES_MAX: Final = 1_024
-"""Files of stores that are gone that one start looks for."""
+"""One start examines at most this many high-water mark files, to remove those of deleted stores."""
 RECENT_FILES_KEPT: Final = 256
-"""The latest files stay even if their stores are gone: a directory is absent for a moment while a copy replaces it."""
+"""This many of the newest files stay even without their stores, which may be in the middle of being replaced."""
 _BODY: Final = struct.Struct("<QQQQ")
 _CHECK: Final = struct.Struct("<Q")
 _NUMBERS_BYTES: Final = _BODY.size + _CHECK.size
-"""The path of the store follows the numbers."""
+"""The size of the numbers at the start of the file. The store's path follows them."""
 
 
 class HighWaterMark(NamedTuple):
-    """How far a store has come."""
+    """The position of a store's last write."""
 
     incarnation: int
-    """Which incarnation of the store it was (`Marker.incarnation`)."""
+    """The incarnation of the store that made the write (`Marker.incarnation`)."""
     sequence: int
     """RocksDB's sequence number after the last write."""
     manifest: int
-    """The number in the name of its manifest."""
+    """The number in the file name of the store's manifest."""
     manifest_bytes: int
 
 
 class HighWaterMarkFile:
-    """The file of the store in `directory`, from `begin` until `close`."""
+    """Writes the high-water mark of the store in `directory`, from `begin` until `close`."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -72,7 +63,7 @@ class HighWaterMarkFile:
         self._incarnation = self._manifest = 0
 
     def begin(self, incarnation: int, sequence: int, manifest: Path) -> None:
-        """Make it say where the store is now, whatever it said before. Raises `OSError` if `manifest` is unreadable."""
+        """Overwrite the mark with the store's current position. Raises `OSError` if `manifest` is unreadable."""
         self._incarnation, self._manifest = incarnation, manifest_number(manifest.name)
         self._manifest_descriptor = os.open(manifest, os.O_RDONLY | os.O_CLOEXEC)
         file = high_water_mark_file(self._directory)
@@ -86,7 +77,7 @@ class HighWaterMarkFile:
         self.advance(sequence)
 
     def advance(self, sequence: int) -> None:
-        """Everything up to `sequence` is with the operating system."""
+        """Record that all writes up to `sequence` have been handed to the operating system."""
         if self._file is None:
             return
         try:
@@ -97,7 +88,7 @@ class HighWaterMarkFile:
             self._give_up()
 
     def close(self) -> None:
-        """Idempotent. The file stays, for the next start."""
+        """Close the file, and keep it for the next start. Safe to call twice."""
         if self._file is not None:
             self._file.close()
         if self._manifest_descriptor >= 0:
@@ -105,20 +96,20 @@ class HighWaterMarkFile:
         self._file, self._manifest_descriptor = None, -1
 
     def _give_up(self) -> None:
-        """Remove a mark that cannot be written: an outdated one would vouch for a store that has lost writes."""
+        """Remove the file after a failed update, because an outdated mark would hide the loss of later writes."""
         self.close()
         with contextlib.suppress(OSError):
             remove_memory_file(high_water_mark_file(self._directory))
 
 
 def high_water_mark_file(directory: Path) -> Path:
-    """Where the high-water mark of the store in `directory` is kept: by its path, so that what replaces it there is
-    compared."""
+    """Return the path of the store's high-water mark. It depends only on `directory`, so a replaced store is
+    noticed."""
     return MEMORY / f"{_prefix()}{xxh3_64_hexdigest(os.fsencode(directory.resolve()))}"
 
 
 def read_high_water_mark(directory: Path) -> HighWaterMark | None:
-    """How far the store in `directory` had come; None if the machine does not remember."""
+    """Return the high-water mark of the store in `directory`, or None if the machine has none."""
     content = read_memory_file(high_water_mark_file(directory))
     body = content[: _BODY.size]
     if len(content) < _NUMBERS_BYTES or content[_BODY.size : _NUMBERS_BYTES] != _CHECK.pack(xxh3_64_intdigest(body)):
@@ -127,7 +118,7 @@ def read_high_water_mark(directory: Path) -> HighWaterMark | None:
 
 
 def manifest_number(name: str) -> int:
-    """The number in the name of a manifest; 0 if it has none."""
+    """Return the number in a manifest's file name, or 0 if it has none."""
     digits = name.rpartition("-")[2]
     return int(digits) if digits.isdigit() and len(digits) < 20 else 0
 
@@ -137,7 +128,7 @@ def _prefix() -> str:
 
 
 def _forget_the_gone() -> None:
-    """Remove what is kept of stores whose directories are gone; it would take memory until the machine restarts."""
+    """Remove the high-water marks of deleted stores, which would otherwise use memory until the next reboot."""
     with contextlib.suppress(OSError):
         files = list(MEMORY.glob(f"{_prefix()}*"))
         for file in sorted(files, key=_written_ns)[:-RECENT_FILES_KEPT][:STALE_FILES_MAX]:
@@ -150,4 +141,4 @@ def _written_ns(file: Path) -> int:
     try:
         return file.stat().st_mtime_ns
     except OSError:
-        return time.time_ns()  # Its store is replacing it.
+        return time.time_ns()  # The file has just vanished because its store is replacing it, so treat it as new.

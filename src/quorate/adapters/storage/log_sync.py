@@ -1,20 +1,13 @@
-"""Group commit: one thread that brings the log to the disk, for everybody who waits at that moment.
+"""Group commit: one thread syncs the write-ahead log for all waiting requests, so the event loop never waits for it.
 
-The loop must not wait for a disk. Requests go to the thread through a queue; the thread takes all that are there, syncs
-once, and reports to all of them in one callback on the loop. Requests made meanwhile are served together by the next
-sync. So a slow disk makes groups larger, not the queue longer in syncs.
+The thread takes all queued requests, syncs once, and reports to them in one callback on the loop. A slow disk therefore
+makes the groups larger, and does not lengthen the queue of syncs.
 
 Invariants:
-- a request is answered exactly once, on the loop, in the order of the requests, unless the loop is closed;
-- a sync that starts after a request covers every write made before it: requests leave the queue before the sync begins;
-- after the first failure no further sync is tried: the kernel reports lost pages once and then calls the file synced,
-  so a second try could succeed falsely. Every later request is answered with that first error.
-
-Rejected: a thread pool (syncs of one log queue up behind each other in the kernel anyway), and a lock shared with the
-loop (a queue of the C library needs none, and an idle thread costs nothing).
-
-Also rejected: syncing on the loop's thread (every request would wait for the disk), and in a separate process (no
-faster).
+- Each request is answered exactly once, on the loop and in order, unless the loop is closed.
+- A request leaves the queue before its sync begins, so that sync covers all writes made before the request.
+- After the first failure, all requests get that error. The kernel reports lost pages only once, so a second sync could
+  succeed falsely.
 """
 
 from __future__ import annotations
@@ -29,15 +22,15 @@ from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX
 
 Done = Callable[[StorageError | None], None]
 Deliver = Callable[[Callable[[], None]], object]
-"""Runs a callback on the loop's thread, called from any thread: `loop.call_soon_threadsafe`."""
+"""A function that any thread can call to run a callback on the event loop, such as `loop.call_soon_threadsafe`."""
 
 STOP_TIMEOUT_SECONDS = 30.0
 
 
 class LogSyncer:
-    """Serves `request` with `flush`, which runs in this object's own thread and raises `StorageError` on failure.
+    """Runs `flush` in its own thread for each group of requests. `flush` raises `StorageError` if it fails.
 
-    `on_failure` runs in that thread too, once, before the failure is reported.
+    `on_failure` runs once in that thread, before the failure is reported to the requests.
     """
 
     def __init__(
@@ -53,14 +46,14 @@ class LogSyncer:
         self._unanswered = 0
         self._failure: StorageError | None = None
         self.syncs = 0
-        """Syncs done so far: fewer than requests when groups form."""
+        """The number of syncs so far. One sync can serve many requests."""
         self._thread = threading.Thread(target=self._run, name="quorate-log-sync", daemon=True)
         self._thread.start()
 
     def request(self, done: Done) -> None:
-        """Call `done` on the loop when all that is written by now is on the disk, or cannot be brought there.
+        """Call `done` on the event loop when all earlier writes are on the disk, or the sync has failed.
 
-        Raises `StorageError` if more requests wait than the node admits: then the disk has been hanging for long.
+        Raises `StorageError` if too many requests are waiting, which means that the disk hangs.
         """
         if self._unanswered >= IN_FLIGHT_REQUESTS_MAX:
             raise StorageError(
@@ -70,14 +63,14 @@ class LogSyncer:
         self._requests.put(done)
 
     def fail(self, error: StorageError) -> None:
-        """A write has failed: let no later sync be reported as done. Called on the loop."""
+        """Fail all later sync requests with `error`, because a write has failed. Call it on the event loop."""
         if self._failure is None:
             self._failure = error
             self._requests.put(self._nobody)
             self._unanswered += 1
 
     def stop(self) -> bool:
-        """Answer what waits, then end the thread. False if the disk hangs and the thread with it."""
+        """Answer the waiting requests, and end the thread. Return False if the thread is stuck on a hanging disk."""
         self._requests.put(None)
         self._thread.join(STOP_TIMEOUT_SECONDS)
         return not self._thread.is_alive()
@@ -94,12 +87,12 @@ class LogSyncer:
                 try:
                     self._deliver(partial(self._answer, group, failure))
                 except RuntimeError:
-                    return  # The loop is closed: nobody is left to be told.
+                    return  # The event loop is closed, so no request is waiting for the result.
             if last:
                 return
 
     def _take_group(self) -> tuple[list[Done], bool]:
-        """Wait for a request and take all that came by then; (them, is this the end?)."""
+        """Wait for a request. Return all queued requests, and whether the thread should stop afterwards."""
         group: list[Done] = []
         request = self._requests.get()
         try:
@@ -126,4 +119,4 @@ class LogSyncer:
 
     @staticmethod
     def _nobody(_failure: StorageError | None) -> None:
-        """Stands in the queue for `fail`, so that the thread wakes up."""
+        """Do nothing. `fail` queues this callback only to wake up the sync thread."""

@@ -1,9 +1,8 @@
-"""The file that says that a damaged log has lost acknowledged writes.
+"""A flag file that records that a damaged write-ahead log has lost acknowledged writes.
 
-The keys of those writes are unknown, so any key may show an older value. The file stays until other replicas make up
-for the loss, or an operator accepts it by deleting the file (`server.directory.healing`).
-
-A log that ends early after the machine went down is no damage: `durability=os` allows it.
+The keys of those writes are unknown, so any key may show an older value. The file stays until other replicas have
+repaired the loss, or an operator accepts the loss by deleting it. A log that ends early after a power cut does not
+count as damaged, because `durability=os` allows that.
 """
 
 from __future__ import annotations
@@ -24,12 +23,12 @@ _TEXT: Final = b"This store's log was damaged, and acknowledged writes are lost.
 
 
 def note_lost_writes(store: Path) -> None:
-    """Call before the damaged log is replaced. Raises `OSError`."""
+    """Create the flag file. Call this before the damaged log is replaced. Raises `OSError`."""
     replace_file(store / LOST_WRITES_NAME, _TEXT)
 
 
 def note_if_log_is_short(store: Path) -> None:
-    """For a damaged log: note the loss if the machine remembers later writes than it has. Raises `OSError`."""
+    """Create the flag file if the damaged log ends before the store's high-water mark. Raises `OSError`."""
     marker, mark = read_marker(store), read_high_water_mark(store)
     if marker is None or mark is None or marker.incarnation != mark.incarnation:
         return
@@ -39,9 +38,9 @@ def note_if_log_is_short(store: Path) -> None:
 
 
 def log_was_changed(store: Path) -> bool:
-    """True if a log was changed or deleted after the last write, and the marker was not.
+    """True if a log was changed or deleted after the last write, and the shutdown marker was not.
 
-    A log that was cut off looks like that of a snapshot. But restoring a snapshot changes the marker too, or nothing.
+    This distinguishes a truncated log from a restored snapshot, which changes the marker too, or nothing.
     """
     database = store / DATABASE_NAME
     with suppress(OSError):

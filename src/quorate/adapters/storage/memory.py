@@ -1,12 +1,7 @@
-"""The memory engine: an `Engine` without a disk, for tests, trials and the simulator.
+"""A storage engine that keeps everything in memory, for tests, trials and the simulator.
 
-It holds to the port's contract to the letter, so that one conformance suite runs on it and on RocksDB: batches are
-atomic, a scan sees the moment it began, `sync` answers later and on the loop, a closed engine refuses everything.
-
-Invariant: the keys of each space's dictionary and of its ordered set are the same.
-
-A scan copies the references of its range when it begins. Copy-on-write versions would make it lazy, and were rejected:
-ranges are one partition or less, and the plain copy cannot be wrong.
+It passes the same conformance tests as RocksDB: batches are atomic, `sync` answers later on the event loop, and a
+closed engine refuses everything. A scan copies its range when it begins, so it does not see later writes.
 """
 
 from __future__ import annotations
@@ -22,7 +17,7 @@ FRESH = OpenReport(fresh=True, clean=True, may_have_lost_writes=False)
 
 
 class CopiedPin:
-    """See `quorate.base.ports.Pin`. `pairs` are in key order."""
+    """Implements the `Pin` port with a copy of the pairs, which must be in key order."""
 
     def __init__(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
         self._pairs = list(pairs)
@@ -35,7 +30,7 @@ class CopiedPin:
 
 
 class MemoryEngine:
-    """See `quorate.base.ports.Engine`. `sync` answers through `scheduler`."""
+    """Implements the `Engine` port in memory. `sync` answers through `scheduler`."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
@@ -81,7 +76,7 @@ class MemoryEngine:
         return sum(len(key) + len(value) for key, value in self.scan(Space.DATA, b"", b"\xff" * 4))
 
     def free_fraction(self) -> float:
-        """Always 1.0: memory has no file system to fill."""
+        """Return 1.0, because this engine has no disk that could fill."""
         if not self._open:
             self._refuse()
         return 1.0

@@ -1,12 +1,7 @@
-"""An ordered set of byte strings, kept as a list of short sorted blocks.
+"""An ordered set of byte strings for the memory engine, kept as a list of short sorted blocks.
 
-The memory engine needs ordered ranges over keys that are added and removed at random. One flat sorted list would move
-half of its pointers on every insertion; a sort at the next scan would stall the loop for a whole data set after a
-single put. Blocks of bounded length make both O(√n)-like and small: a million keys are some two thousand blocks.
-
-Invariants: no block is empty; blocks are sorted and follow one another; `_firsts[i] == _blocks[i][0]`.
-
-Rejected: a balanced tree (slower in Python by its pointers), and a third-party container for these fifty lines.
+An insertion moves only one block, where a flat list would move half of all keys. No block is empty, the blocks are in
+order, and `_firsts[i] == _blocks[i][0]`.
 """
 
 from __future__ import annotations
@@ -17,7 +12,7 @@ _BLOCK_KEYS_MAX = 1024
 
 
 class OrderedKeys:
-    """A set of `bytes` in lexicographic order. The caller knows what is in it: see `add` and `remove`."""
+    """A set of `bytes` in lexicographic order. `add` and `remove` trust the caller to know whether a key is present."""
 
     __slots__ = ("_blocks", "_firsts")
 
@@ -58,7 +53,7 @@ class OrderedKeys:
             del self._firsts[index]
 
     def between(self, start: bytes, end: bytes) -> list[bytes]:
-        """The keys with start ≤ key < end, in order, as a list of its own."""
+        """Return a new list of the keys with start ≤ key < end, in order."""
         found: list[bytes] = []
         if not self._blocks:
             return found
@@ -73,5 +68,5 @@ class OrderedKeys:
         return found
 
     def _block_of(self, key: bytes) -> int:
-        """The block that holds `key`, or would."""
+        """Return the index of the block that holds `key`, or would hold it."""
         return max(bisect_right(self._firsts, key) - 1, 0)

@@ -1,14 +1,11 @@
-"""Reads everything that a damaged store can still vouch for, and names the ranges of keys that it cannot.
+"""Reads all intact pairs of a damaged store, and reports the key ranges that are unreadable.
 
-A scan ends at the first unreadable block or table. The next position at which a scan works is found by bisection, and
-the keys in between are a *gap*.
+A scan ends at the first unreadable block or table. Bisection finds the next position where a scan works, and the keys
+in between are a *gap*.
 
-Other tables may have keys in a gap. Their names come from a second view of the store, without the damaged tables. Each
-is then read with a get, which tries the tables from the newest to the oldest and fails if it reaches the damage. So an
-older value never takes the place of an unreadable newer value or delete.
-
-Rejected: RocksDB's repair alone. It drops a whole table for one bad block, and exposes the values that the table had
-replaced.
+Other tables may have keys inside a gap. A second view of the store, without the damaged tables, lists those keys. Each
+is then read with a get, which fails if it reaches the damage. So an old value never replaces an unreadable newer value
+or delete, as it would after RocksDB's own repair.
 """
 
 from __future__ import annotations
@@ -22,12 +19,12 @@ from quorate.base.errors import DamagedBlock
 from quorate.base.ports import Space
 
 END: Final = b"\xff\xff\xff\xff"
-"""Above all keys of all spaces."""
+"""A key that sorts after every stored key."""
 _EXTRA_BYTES: Final = 16
 
 
 class Gap(NamedTuple):
-    """Keys with start ≤ key < end may be missing."""
+    """An unreadable range of a damaged store: keys with start ≤ key < end may be missing."""
 
     space: Space
     start: bytes
@@ -37,14 +34,16 @@ class Gap(NamedTuple):
 def readable_pairs(
     snapshot: Snapshot, space: Space, start: bytes, end: bytes, on_gap: Callable[[Gap], None]
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Readable pairs with start ≤ key < end, in key order. Raises `StorageError` for failures other than damage."""
+    """Yield the readable pairs with start ≤ key < end in key order. Raises `StorageError` for failures other than
+    damage."""
     last = None
     for pair in snapshot.pairs_from(space, start):
         if pair[0] >= end:
             return
         last = pair
         yield pair
-    if last is not None:  # Only a scan tells whether that was the end, or a failed read.
+    # The fast iterator also ends silently after a failed read, so confirm the end with a checked scan.
+    if last is not None:
         start = last[0] + b"\0"
     while start < end:
         key = None
@@ -65,7 +64,7 @@ def readable_pairs(
 
 def _end_of_gap(snapshot: Snapshot, space: Space, start: bytes, end: bytes) -> bytes:
     def first_key(position: bytes) -> bytes | None:
-        """None if a scan from `position` fails."""
+        """Return the first key from `position` on, or None if the scan fails."""
         try:
             return next(snapshot.scan(space, position, end), (end,))[0] if position < end else end
         except DamagedBlock:
@@ -73,15 +72,15 @@ def _end_of_gap(snapshot: Snapshot, space: Space, start: bytes, end: bytes) -> b
 
     found = _first_position(start, len(start) + _EXTRA_BYTES, first_key)
     following = first_key(found) or b""
-    if len(following) > len(start):  # Longer keys need finer steps.
+    if len(following) > len(start):  # The next key is longer than the probes were, so search again with longer probes.
         found = _first_position(start, len(following) + _EXTRA_BYTES, first_key)
     return min(found, end)
 
 
 def _first_position(start: bytes, width: int, first_key: Callable[[bytes], bytes | None]) -> bytes:
-    """The first position of `width` bytes above `start` that has a `first_key`.
+    """Return the first position of `width` bytes above `start` for which `first_key` succeeds.
 
-    Steps double from `start`, so that readable keys between two damaged blocks are not skipped.
+    The steps double from `start`, so that readable keys between two damaged blocks are not skipped.
     """
     low, top = (int.from_bytes(key.ljust(width, b"\0"), "big") for key in (start, END))
     step = 1

@@ -1,18 +1,14 @@
-"""The RocksDB engine: an `Engine` on a disk, through `rocksdict`.
+"""The storage engine on disk: implements the `Engine` port with RocksDB, through `rocksdict`.
 
-A directory holds `rocksdb/` (the database) and `engine.state` (the marker of unclean stops); the machine's memory holds
-how far the store has come (`high_water_mark`). Each space is a column family, so one batch spans them atomically.
-`write` returns when the log record is in the operating system; `sync` goes through one thread with group commit.
+A store's directory holds the database in `rocksdb/`, and the shutdown marker in `engine.state`. Each space is a column
+family, so one batch can change several spaces atomically. `write` returns when the operating system has the log record,
+and `sync` uses group commit in another thread.
 
 Invariants:
-- after a failed write or sync nothing is written any more and no sync succeeds, until the store is opened anew: what is
-  stored is unknown, and a sync that fails once may falsely succeed later;
-- the marker says "closed" only when every write is on the disk and nothing failed; all marker writes between opening
-  and closing happen in the sync thread, so the loop does not wait for them;
-- no reference to RocksDB outlives `close`: any of them would keep the directory locked.
-
-Rejected: a sync flag on each write (blocks the loop), and letting RocksDB resume after errors by itself (the node would
-acknowledge again without anyone having looked at what is missing).
+- After a failed write or sync, all writes and syncs fail until the store is reopened, because its content is unknown.
+- The marker says "closed" only if every write is on the disk and nothing has failed.
+- While the store is open, only the sync thread writes the marker, so the event loop never waits for it.
+- No reference to RocksDB outlives `close`, because it would keep the directory locked.
 """
 
 from __future__ import annotations
@@ -60,14 +56,14 @@ _MEMTABLES_BYTES: Final = "rocksdb.size-all-mem-tables"
 _FREE_FRACTION_AGE_MAX_SECONDS: Final = 1.0
 
 _FLUSH_BEFORE_COPY_S: Final = 5.0
-"""Transactions wait for a backup's flush, and the copy is complete without it."""
+"""The time limit of the flush before a backup. Transactions are paused during it, and the copy works without it."""
 
 
 class RocksDbEngine:
-    """See `quorate.base.ports.Engine`. One process opens a directory at a time.
+    """Implements the `Engine` port with RocksDB. Only one process can open a directory at a time.
 
-    `deliver` runs a callback on the loop's thread from any thread: `loop.call_soon_threadsafe`.
-    Raises `StartupError` if the directory is in use, unwritable, full, or damaged beyond what a crash leaves.
+    `deliver` must run a callback on the event loop from any thread. Raises `StartupError` if the directory is in use,
+    unwritable, full, or more damaged than a crash can explain.
     """
 
     _families: list[Rdict]
@@ -90,7 +86,7 @@ class RocksDbEngine:
         self._closed = False
         self._failure: StorageError | None = None
         self.damage = ""
-        """The first damage that a read or a merge of tables has met."""
+        """A description of the first damage that a read or a compaction has found, or empty."""
         self._scans: WeakSet[RocksDbScan | RocksDbPin] = WeakSet()
         self._free_measured = (float("-inf"), 1.0)
         self._directory_descriptor = -1
@@ -103,7 +99,6 @@ class RocksDbEngine:
             self._directory_descriptor = os.open(path, os.O_RDONLY)
             sequence = self._sequence()
             self._report, self._marker = _enter(path, sequence, damaged, mark)
-            # After the marker: until that says what is suspected, the memory must not come down.
             self._presence = Presence(path, path / DATABASE_NAME)
             manifest = manifest_of(path / DATABASE_NAME)
             assert manifest is not None, "RocksDB has just opened it"
@@ -119,7 +114,7 @@ class RocksDbEngine:
 
     @property
     def syncs(self) -> int:
-        """Syncs of the log so far; fewer than calls of `sync` where several were served together."""
+        """The number of log syncs so far. One of them can serve many calls of `sync`."""
         return self._syncer.syncs
 
     def get(self, space: Space, key: bytes) -> bytes | None:
@@ -136,7 +131,8 @@ class RocksDbEngine:
         try:
             found: list[bytes | None] = self._families[space].get(list(keys)) or []
         except Exception:
-            return [self.get(space, key) for key in keys]  # This raises the error for the key that has it.
+            # Repeat the reads one by one, which raises the error for the key that caused it.
+            return [self.get(space, key) for key in keys]
         return found
 
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
@@ -207,7 +203,7 @@ class RocksDbEngine:
         return fraction
 
     def space(self) -> RocksDbSpace:
-        """For a thread of its own, which must have ended before `close`."""
+        """Return an object that measures and compacts this store. Its thread must end before `close`."""
         return RocksDbSpace(self._path / DATABASE_NAME, lambda: self._families)
 
     def check_place(self) -> None:
@@ -215,11 +211,11 @@ class RocksDbEngine:
         self._presence.check(files=False)
 
     def tables(self) -> dict[str, int]:
-        """Name → size of the tables that are in use."""
+        """Return the size in bytes of each live table file, by name."""
         return {Path(file["name"]).name: file["size"] for file in self._database.live_files()}
 
     def write_backlog(self) -> float:
-        """How far flushes and merges are behind. At 1, RocksDB blocks `write`."""
+        """Return how far flushes and compactions are behind, from 0 to 1. At 1, RocksDB blocks `write`."""
         return max(
             int(family.property_value(name) or 0) / limit
             for family in self._families
@@ -227,7 +223,7 @@ class RocksDbEngine:
         )
 
     def purge(self, space: Space) -> None:
-        """Remove from the disk what was replaced or deleted in `space`, such as former secrets. Blocks."""
+        """Erase replaced and deleted values of `space` from the disk, such as former secrets. Blocks."""
         try:
             flush_idle(self._families[space])
             compact_range(self._families, space, None, None, purging())
@@ -236,16 +232,16 @@ class RocksDbEngine:
             raise write_error(self._path, error) from error
 
     def copy_to(self, directory: Path, on_copied: Callable[[], None] = lambda: None) -> None:
-        """Copy data and hints that are stored by now into the new `directory`, which is on the same file system.
+        """Copy the stored records and hints into the new `directory`, which must be on the same file system.
 
-        For a thread of its own, which must have returned before `close`. Raises `StorageError`.
+        Call it in a background thread, which must have returned before `close`. Raises `StorageError`.
         """
         if self._failure is not None:
             raise self._failure
         try:
             for family in self._families:
-                flush_busy(family, _FLUSH_BEFORE_COPY_S)  # So that the log, which has to be copied, is short.
-            # An iterator keeps the tables of its moment.
+                flush_busy(family, _FLUSH_BEFORE_COPY_S)  # Flush first, so that the log that has to be copied is short.
+            # Open iterators keep RocksDB from deleting the current tables during the copy.
             pins = [family.iter() for family in self._families]
             copy_running_database(self._path / DATABASE_NAME, directory, on_copied)
             del pins
@@ -255,7 +251,8 @@ class RocksDbEngine:
             raise write_error(directory, error) from error
 
     def close(self) -> None:
-        """See the port. Blocks for as long as the disk takes. Raises `StorageError` if the end was not clean."""
+        """Flush and close the store, blocking as long as the disk takes. Raises `StorageError` if the shutdown was not
+        clean."""
         if self._closed:
             return
         self._closed = True
@@ -276,7 +273,7 @@ class RocksDbEngine:
             raise failure
 
     def _bind(self, database: Rdict) -> None:
-        """Look up once what every call needs."""
+        """Cache the column family handles and methods that every request needs."""
         self._families = [database.get_column_family(FAMILY_NAMES[space]) for space in Space]
         self._handles = [database.get_column_family_handle(FAMILY_NAMES[space]) for space in Space]
         self._getters = [family.get for family in self._families]
@@ -284,11 +281,12 @@ class RocksDbEngine:
         self._sequence = database.latest_sequence_number
 
     def _flush_log(self) -> None:
-        """One sync, in the sync thread. The first of an incarnation also settles a suspicion that the node has acted
-        upon."""
+        """Sync the log, in the sync thread. The first sync also clears the marker's `suspect` flag: the node has acted
+        on it."""
         try:
             self._database.flush_wal(True)
-            flush_drive(self._directory_descriptor)  # RocksDB's build for macOS calls only fsync(2).
+            # On macOS, RocksDB calls only fsync(2), which does not empty the drive's cache.
+            flush_drive(self._directory_descriptor)
             if self._marker.suspect or self._marker.witness:
                 settled = replace(self._marker, suspect=False, witness=Witness.AGREES)
                 write_marker(self._path, settled)
@@ -298,17 +296,17 @@ class RocksDbEngine:
             raise sync_error(self._path, error) from error
 
     def _mark_failed(self, failure: StorageError) -> None:
-        """Tell the next start, as far as the disk still can. In the sync thread; after this it writes no marker."""
+        """Record the failure in the shutdown marker for the next start, if the disk allows. Runs in the sync thread."""
         self._failure = self._failure or failure
         self._commit = _failed_commit(self._failure)
         self._marker = replace(self._marker, state="failed", suspect=True)
         try:
             write_marker(self._path, self._marker)
         except OSError:
-            return  # The marker still says "open": unclean, which is the next best thing.
+            return  # The marker still says "open", so the next start will at least assume an unclean shutdown.
 
     def _flush_all(self) -> StorageError | None:
-        """Bring log and memtables to the disk, so that the next start has nothing to replay."""
+        """Write the log and memtables to the disk, so that the next start has nothing to replay. Return any error."""
         try:
             self._database.flush_wal(True)
             for family in self._families:
@@ -328,12 +326,13 @@ class RocksDbEngine:
             os.close(self._directory_descriptor)
             self._directory_descriptor = -1
         self._getters = [_closed_getter(self._path)] * len(Space)
-        self._handles.clear()  # In place: the traceback of a failed write may hold the list.
+        self._handles.clear()  # Clear the list in place, because the traceback of a failed write may still refer to it.
         for handle in (*self._families, self._database):
             try:
                 handle.close()
             except Exception:
-                continue  # Its flush failed, which `_flush_all` has reported; the handle is closed all the same.
+                # The handle is closed despite the error, and `_flush_all` has already reported the failed flush.
+                continue
         self._families.clear()
 
     def _read_failed(self, error: Exception) -> StorageError:
@@ -345,7 +344,8 @@ class RocksDbEngine:
             self.damage = " ".join(str(error).split())
 
     def _write_failed(self, error: Exception) -> StorageError:
-        self._note_damage(error)  # After a merge has met a damaged block, RocksDB fails all writes with its error.
+        # After a compaction has found a damaged block, RocksDB fails all writes with that error.
+        self._note_damage(error)
         self._failure = failure = write_error(self._path, error)
         self._commit = _failed_commit(failure)
         self._syncer.fail(failure)
@@ -356,8 +356,8 @@ class RocksDbEngine:
 
 
 def _enter(path: Path, sequence: int, damaged: bool, mark: HighWaterMark | None) -> tuple[OpenReport, Marker]:
-    """Judge the last incarnation by its marker and the machine's memory, and write the marker of the incarnation that
-    begins."""
+    """Decide whether the store may have lost writes since it was last open, and write the marker for this
+    incarnation."""
     last = read_marker(path)
     fresh = sequence == 0
     if last is None:
@@ -381,7 +381,7 @@ def _enter(path: Path, sequence: int, damaged: bool, mark: HighWaterMark | None)
 
 
 def _witness(last: Marker, sequence: int, mark: HighWaterMark | None) -> Witness:
-    """Does the machine remember the last incarnation of this store, and that it ended here?"""
+    """Compare the store with its high-water mark: the mark agrees, contradicts the store, or is unknown."""
     if mark is None:
         return Witness.SILENT
     known = mark.incarnation in (last.incarnation, last.before) and mark.incarnation != 0

@@ -1,17 +1,12 @@
-"""Copying the files of a database while it is in use, without holding up the process that uses it.
+"""Copies the files of a database for a backup while it is in use, without blocking the event loop.
 
-The files are taken in an order that leaves what a crash would leave: first the logs (opened, so that they stay readable
-if RocksDB deletes them), then the manifest, then the tables, which are never changed, as hard links. A write that was
-acknowledged before is in one of the logs, or in a table that the manifest names. If RocksDB has merged tables in the
-meantime, some that the manifest names may be gone. So another process opens each copy, and names the tables that it
-needs; if one is missing, the copy is made again.
+The order of the steps gives a copy that looks like a crashed database: open the logs, copy the manifest, then hard-link
+the immutable tables. Every earlier write is in one of the logs, or in a table that the manifest names.
 
-A copy is for backups, and what a node knows of itself and of its cluster is not in it: the secrets of members are part
-of that. The other process removes it, and merges nothing else, so that copies go on sharing the tables with data.
+A compaction may delete a table between these steps. So a child process opens the copy and lists the tables that it
+needs, and the copy is repeated if one is missing. The child also removes the node's metadata, which includes secrets.
 
-Rejected: RocksDB's checkpoints. The binding holds the interpreter's lock while it makes one, and a checkpoint waits for
-threads of a low priority (`background_threads`): all requests of a busy node waited for up to 240 ms. Opening the copy
-in this process would hold the lock as well.
+RocksDB's checkpoints are not used, because the binding holds the GIL while it makes one.
 """
 
 from __future__ import annotations
@@ -43,15 +38,15 @@ from quorate.base.ports import Space
 
 ATTEMPTS_MAX: Final = 10
 CHECK_TIMEOUT_S: Final = 600.0
-"""It reads the log, which is short, and the lists of tables."""
+"""The time limit of the child process that checks a copy."""
 _CACHE_BYTES: Final = 8 * MIB
 
 
 def copy_running_database(database: Path, copy: Path, on_copied: Callable[[], None] = lambda: None) -> None:
-    """Copy the files of `database` into the new directory `copy`. Raises `StorageError`, `OSError`.
+    """Copy the files of `database` into the new directory `copy`. Raises `StorageError` or `OSError`.
 
-    `on_copied` is called when later writes can no longer get into the copy: before the slow check, if the list of
-    tables has not changed. If that check fails all the same, it is called again for the next attempt.
+    `on_copied` is called once later writes can no longer get into the copy. If the copy turns out to be incomplete and
+    is repeated, `on_copied` is called again.
     """
     problem = ""
     for _ in range(ATTEMPTS_MAX):
@@ -73,7 +68,8 @@ def copy_running_database(database: Path, copy: Path, on_copied: Callable[[], No
 
 
 def _copy_files(database: Path, copy: Path) -> None:
-    """Raises `FileNotFoundError` if RocksDB has deleted one in the meantime."""
+    """Copy the logs and manifest, and link the tables. Raises `FileNotFoundError` if RocksDB has just deleted a
+    file."""
     with ExitStack() as stack:
         logs = {log.name: stack.enter_context(log.open("rb")) for log in sorted(database.glob("*.log"))}
         manifest = manifest_of(database)
@@ -82,7 +78,8 @@ def _copy_files(database: Path, copy: Path) -> None:
         shutil.copyfile(manifest, copy / manifest.name)
         (copy / "CURRENT").write_text(f"{manifest.name}\n")
         for table in database.glob("*.sst"):
-            with suppress(FileNotFoundError):  # It may not be needed any more.
+            # RocksDB has just deleted this table. The later check shows whether the copy needs it.
+            with suppress(FileNotFoundError):
                 os.link(table, copy / table.name)
         for name, log in logs.items():
             with (copy / name).open("xb") as out:
@@ -91,9 +88,9 @@ def _copy_files(database: Path, copy: Path) -> None:
 
 
 def _complete(copy: Path) -> str:
-    """Remove the tables that the copy does not need; why it cannot be used, if it lacks one."""
+    """Remove the tables that the copy does not need. Return why the copy is unusable, or an empty string."""
     command = [sys.executable, "-m", __name__, str(copy)]
-    # Containers and services may have no other place for temporary files than the node's own.
+    # In a container or a systemd service, the node's own directory may be the only writable place.
     environment = {**os.environ, "TMPDIR": str(copy.parent)}
     done = subprocess.run(command, capture_output=True, timeout=CHECK_TIMEOUT_S, check=False, env=environment)
     if done.returncode:
@@ -108,9 +105,9 @@ def _complete(copy: Path) -> str:
 
 
 def _forget_cluster(copy: Path) -> list[str]:
-    """Empty `Space.META`, also of what was replaced; returns the names of the tables that there are then.
+    """Erase the node's metadata (`Space.META`) from the copy, and return the names of the remaining tables.
 
-    The rows from the byte 255 on stay, because a restore needs them (`node.retries.deduplication_store`).
+    Keys that begin with the byte 255 stay: they are the deduplication entries, which a restore needs.
     """
     cache = Cache(_CACHE_BYTES)
     options = database_options(cache, _CACHE_BYTES, STRICT_RECOVERY)
@@ -120,13 +117,13 @@ def _forget_cluster(copy: Path) -> list[str]:
     before = {file.name for file in copy.iterdir()}
     database = Rdict(str(copy), options, families)
     meta = database.get_column_family(FAMILY_NAMES[Space.META])
-    meta.delete_range(b"", b"\xff")  # Indexes have rows for every record.
+    meta.delete_range(b"", b"\xff")  # Use one range deletion, because indexes have a row for every record.
     meta.flush()
     meta.compact_range(None, None, purging())
     tables = sorted(Path(file["name"]).name for file in database.live_files())
     meta.close()
     database.close()
-    for file in copy.iterdir():  # What RocksDB notes for people, and its lock.
+    for file in copy.iterdir():  # Remove RocksDB's diagnostic logs and its lock file, which a backup does not need.
         if file.name not in before and not file.name.startswith("MANIFEST-") and file.suffix not in (".sst", ".log"):
             file.unlink()
     return tables

@@ -1,7 +1,7 @@
-"""Column families that this version does not know: a newer version has added them.
+"""Refuses a database that has column families from a newer version of Quorate.
 
-RocksDB refuses to open such a database for writing, but only after it has replaced its log file. Opened for reading,
-it silently leaves them out.
+RocksDB would refuse to open it for writing, but only after changing its files. When opened for reading, it would
+silently leave those families out.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from quorate.base.errors import NewerFormat
 
 
 def refuse_unknown_families(database: Path) -> None:
-    """Raise `NewerFormat` if the database in this directory has one. Only reads; ignores a damaged database."""
+    """Raise `NewerFormat` if `database` has an unknown column family. It only reads, and ignores a damaged database."""
     try:
         manifest = manifest_of(database)
         if manifest is None or blocking_records(manifest):

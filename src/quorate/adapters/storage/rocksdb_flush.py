@@ -1,7 +1,7 @@
-"""Flushes the memtables of a column family, with a bound on the wait.
+"""Flushes the memtables of a column family, with a time limit.
 
-RocksDB's own wait can last for ever if flushes are behind: the request is lost, and the last memtables are too few to
-start a flush. So the request is repeated.
+If flushes are behind, RocksDB can drop a flush request and then wait for it for ever. So the request is made without
+waiting, and repeated if nothing happens.
 """
 
 from __future__ import annotations
@@ -14,14 +14,15 @@ from rocksdict import Rdict
 TIMEOUT_S: Final = 600.0
 _INTERVAL_S: Final = 0.005
 _QUIET_S: Final = 0.1
-"""If no flush has run for this long, the request is served or lost."""
+"""If no flush has run for this long, a flush request has been either completed or dropped."""
 _REQUESTS_MAX: Final = 3
 
 
 def flush_busy(family: Rdict, timeout_s: float) -> None:
-    """Flush a family that may be written, as far as that is possible in `timeout_s`. Raises the binding's errors.
+    """Flush a column family that is still being written, for at most `timeout_s`. Raises the binding's errors.
 
-    Each request closes a memtable, and too many of these stop the writer. So it is repeated only when it seems lost.
+    Each request seals a memtable, and too many sealed ones block writes. So a request is repeated only if it seems
+    dropped.
     """
     deadline = time.monotonic() + timeout_s
     for _ in range(_REQUESTS_MAX):
@@ -44,4 +45,5 @@ def flush_idle(family: Rdict) -> None:
             raise TimeoutError(f"the flush did not end within {TIMEOUT_S:.0f} s")
         time.sleep(_INTERVAL_S)
         family.flush(False)
-    family.flush()  # Nothing is left. This reports an error of the last flush.
+    # The memtables are empty by now, so this call only raises the error of the last flush, if there was one.
+    family.flush()

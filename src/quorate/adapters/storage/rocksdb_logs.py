@@ -1,19 +1,11 @@
-"""RocksDB's logs (`*.log`, and `MANIFEST-*`, which has the same format), made safe to read.
+"""Fixes a kind of damage in RocksDB's logs (`*.log` and `MANIFEST-*`) that would make RocksDB hang at startup.
 
-A log is a sequence of blocks of 32 KiB, each a sequence of records: checksum (4 bytes), length (2), type (1), body; a
-rest of less than a header is padding. The checksum covers type and body. Some types say that the file is being used
-for the second time, and are followed by the number of the log. RocksDB's reader, if it meets one of them after a
-record of another type, neither takes the record nor passes over it, but looks at it again, for ever: one flipped bit
-and the node never starts, without a word. It looks at the type before it looks at the checksum.
+A log consists of 32 KiB blocks of records: checksum (4 bytes), length (2), type (1) and body. Some types are reserved
+for recycled log files. If a flipped bit produces such a type after an ordinary record, RocksDB's reader loops for ever,
+before it looks at the checksum.
 
-`disarm` overwrites such a type with that of an ordinary whole record. Then the checksum decides, as for any other
-damage: if it was the type alone, the record is whole again, and if not, it is damaged.
-
-Invariant: a log that is whole is not touched. We never let RocksDB reuse log files, so these types never occur in one;
-and lengths that are right lead from one header exactly to the next.
-
-Rejected: checking every record here (RocksDB does, and a log may have hundreds of megabytes); refusing to start (the
-reader copes with all other damage); a limit on the time that opening takes (a thread in native code cannot be ended).
+`disarm` overwrites such a type with that of an ordinary record, and the checksum then decides whether the record is
+intact. Quorate never recycles log files, so an intact log is never changed.
 """
 
 from __future__ import annotations
@@ -26,7 +18,7 @@ _BLOCK_BYTES: Final = 32 * 1024
 _HEADER_BYTES: Final = 7
 _TYPE_AT: Final = 6
 _REUSED_TYPES: Final = frozenset({5, 6, 7, 8, 11, 131})
-"""Whole, first, middle and last record, sizes of timestamps, and the log before, of a file that is used again."""
+"""The record types that RocksDB writes only in recycled log files."""
 _WHOLE_TYPE: Final = b"\x01"
 
 
@@ -42,10 +34,7 @@ def blocking_records(log: Path) -> list[int]:
 
 
 def disarm(log: Path) -> list[int]:
-    """Overwrite the types in `log` that RocksDB's reader does not get over.
-
-    Returns the offsets of the records concerned, empty if there is none; raises `OSError`.
-    """
+    """Overwrite the record types in `log` that would make RocksDB hang, and return their offsets. Raises `OSError`."""
     found = blocking_records(log)
     if found:
         with log.open("r+b") as file:
@@ -56,10 +45,9 @@ def disarm(log: Path) -> list[int]:
 
 
 def whole_bytes(log: Path) -> int:
-    """How far the records of `log` are complete; what follows is taken for an unfinished last one.
+    """Return the length of the complete records in `log`. RocksDB ignores the rest as an unfinished write.
 
-    So it is if the file was cut off, and if the length of a record near its end was changed to a larger one. Raises
-    `OSError`.
+    Raises `OSError`.
     """
     start = whole = 0
     with log.open("rb") as file:
@@ -74,7 +62,7 @@ def whole_bytes(log: Path) -> int:
 
 
 def _headers(block: bytes) -> Iterator[int]:
-    """Where the records of one block begin, as far as their lengths can be believed."""
+    """Yield the offset of each record in `block`, until a record's length is implausible."""
     at = 0
     while at + _HEADER_BYTES <= len(block):
         yield at

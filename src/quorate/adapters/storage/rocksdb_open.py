@@ -1,10 +1,7 @@
-"""Opening the database, whatever its last user has left: as much as can be read, and word of what cannot.
+"""Opens the database after a clean stop, a crash or damage, and reports whether writes may be missing.
 
-The log is first read strictly. If something other than an unfinished last record is wrong in it, it is read again up to
-the damage. A database that cannot be opened even so is left as it is, for `salvage`.
-
-Some damage looks like nothing to RocksDB. A log that its reader would not get to the end of is mended before
-(`rocksdb_logs`); a manifest that was cut off is told by its length (`high_water_mark`, as is a log that was cut off).
+The log is first read strictly. If more than its last record is broken, it is read again up to the damage. A database
+that still cannot be opened is left unchanged for `salvage`.
 """
 
 from __future__ import annotations
@@ -40,7 +37,7 @@ def open_database(
     mark: HighWaterMark | None,
     on_torn_log: Callable[[Path], None],
 ) -> tuple[Rdict, bool]:
-    """The database in `path`/rocksdb, and whether damage says that writes may be missing. Raises `StartupError`.
+    """Open the database in `path`/rocksdb. Also return whether damage may have cost writes. Raises `StartupError`.
 
     `on_torn_log(path)` is called before the log is cut at its damage, and may raise `DamagedStore`.
     """
@@ -80,7 +77,7 @@ def open_database(
 
 
 def manifest_of(directory: Path) -> Path | None:
-    """The manifest by which the database in `directory` goes; None if it has none. Raises `OSError`."""
+    """Return the current manifest of the database in `directory`, or None if it has none. Raises `OSError`."""
     try:
         name = (directory / "CURRENT").read_bytes()[:_CURRENT_BYTES_MAX].decode("ascii", "replace").strip()
     except FileNotFoundError:
@@ -96,7 +93,7 @@ def manifest_is_cut(directory: Path, mark: HighWaterMark) -> bool:
 
 
 def _refuse_without_current(directory: Path) -> None:
-    """Without that file RocksDB makes a new database, and deletes what there is of the old one."""
+    """Refuse a database whose file CURRENT is missing. RocksDB would create a new one, and delete the old files."""
     if (directory / "CURRENT").exists():
         return
     if any(any(directory.glob(pattern)) for pattern in ("*.sst", "*.log")):
@@ -108,7 +105,7 @@ def _refuse_without_current(directory: Path) -> None:
 
 
 def _disarm_logs(directory: Path) -> None:
-    """Let the reader of the logs get over what is in them; it then judges what that is worth."""
+    """Fix log records at which RocksDB's reader would hang (see `rocksdb_logs`)."""
     for file in sorted([*directory.glob("*.log"), *directory.glob("MANIFEST-*")]):
         for offset in disarm(file):
             log.warning("the type of the record at %d in %s was damaged; its checksum decides over it", offset, file)

@@ -1,44 +1,22 @@
-"""How RocksDB is set up: within a fixed budget of memory, files and threads, whatever the amount of data.
+"""Configures RocksDB to stay within a fixed budget of memory, files and threads, for any amount of data.
 
-| what                        | bound                                                                      |
-|-----------------------------|----------------------------------------------------------------------------|
-| block cache                 | one for all spaces; index and filter blocks live in it                     |
-| memtables                   | one budget over all spaces, in small ones, flushed several at once         |
-| open files                  | `OPEN_FILES_MAX`, so that connections cannot starve storage |
-| background threads          | two: one flush and one compaction at a time                                |
-| what they write             | `BACKGROUND_BYTES_PER_S_MAX`, and in small portions                        |
-| RocksDB's own log           | two files of 1 MiB                                                         |
+| resource           | bound                                                         |
+|--------------------|---------------------------------------------------------------|
+| block cache        | one for all spaces, including their index and filter blocks   |
+| memtables          | one budget for all spaces                                     |
+| open files         | `OPEN_FILES_MAX`                                              |
+| background threads | one flush and one compaction at a time                        |
+| background writes  | `BACKGROUND_BYTES_PER_S_MAX`, in small portions               |
+| diagnostic log     | two files of 1 MiB                                            |
 
-The log (WAL) is handed to the operating system within each write (`manual_wal_flush` stays off), so a killed process
-loses nothing. Blocks are compressed with LZ4, which costs less than the reads that it saves; the bloom filters answer
-for absent keys, which every first put of a key asks for.
-
-Index and filters are cut into blocks of the usual size. Whole, the filter of a file with a million keys has 1.25 MB,
-more than one shard of the cache keeps, and would be read again for every get.
-
-Memtables are small, and four go into one flush. To find a record's place in the list of one with 64 MiB took an eighth
-of a node's time under puts, most of it spent waiting for memory; with 16 MiB, three stores on two cores write a record
-in 3.1 instead of 4.4 µs. Flushed one by one they would make many small tables, and more merges. Each has a bloom
-filter, so that a get seldom looks into more than one of them: with three, a get of a small record that is in a table
-takes 4 µs instead of 12.
-
-What flushes and merges write is handed out in portions, every `_PORTION_INTERVAL_US`, which leaves room for requests
-in between. (At half of the peak of a cluster on two cores, 99.9 % of the requests took up to 31 to 36 ms; with a limit
-that RocksDB tunes itself, 40 to 45 ms.)
-
-Rejected: that tuned limit. It begins at a twentieth and grows by a twentieth, five times a second. Large values fill
-all memtables before it has caught up: then RocksDB holds the writer, and with it the node, for up to sixteen seconds.
-Nor `max_open_files = -1` (all files open, and their indexes outside the cache); direct IO (the page cache is the only
-cache that shrinks under pressure); pipelined writes (one thread writes).
-
-Tables are merged when eight flushes have piled up, not four. With 400 MB of 100 KB values, a store then writes each
-value 2.8 instead of 3.1 times, log included, and its largest size is the same.
-
-Also rejected: blob files. They write such a value 2.2 times, and take as much processor time in all. But the binding
-does not list them, so backups, the checks of files and `salvage` could not tell which ones a store needs.
-
-Measured without gain: hash-table memtables, a larger memtable budget, huge pages, the hyper clock cache, and writing
-the log back in portions.
+Reasons for the settings:
+- Each write hands its log record to the operating system, so a killed process loses nothing.
+- Indexes and bloom filters are partitioned. A whole filter can exceed a cache shard, and be reread for every get.
+- Memtables are small, which makes inserts faster. Four are flushed together, which avoids many small tables.
+- The rate limit is fixed. RocksDB's self-tuning limit grows so slowly that large values blocked writes for 16 seconds.
+- Compaction starts at eight flushed tables instead of four, which rewrites each value less often.
+- Blob files are off, because the binding does not list them, so backups and `salvage` could not find them.
+- Direct IO is off, because the page cache is the only cache that shrinks under memory pressure.
 """
 
 from __future__ import annotations
@@ -64,22 +42,22 @@ from quorate.base.ports import Space
 BLOCK_CACHE_BYTES_DEFAULT: Final = 48 * MIB
 WRITE_BUFFER_BYTES_DEFAULT: Final = 128 * MIB
 PINNED_BUFFERS_MAX: Final = 4
-"""A pin keeps the memtables of its moment. No pin begins while all memtables take this many write buffers."""
+"""An open pin keeps old memtables alive. New pins are refused while memtables use this many write buffers."""
 OPEN_FILES_MAX: Final = 256
 BACKGROUND_BYTES_PER_S_MAX: Final = 256 * MIB
-"""More than one core can merge, so a load that needs all of it gets it."""
+"""The rate limit of flushes and compactions. It exceeds what one core can compact, so it only smooths bursts."""
 _PORTION_INTERVAL_US: Final = 2_000
 _FAIRNESS: Final = 10
-"""Merges get their portion before flushes in one of so many turns. RocksDB's default."""
+"""Compactions get bandwidth before flushes once in this many refills of the rate limiter. RocksDB's default."""
 _MEMTABLES_IN_BUDGET: Final = 8
 _MEMTABLES_MERGED: Final = 4
-"""In one flush, once there are so many: half of the budget."""
+"""The number of memtables that are flushed together. They use half of the memtable budget."""
 _MEMTABLE_BLOOM_RATIO: Final = 0.02
-"""Of a memtable's size: some 15 bits for each of the smallest records."""
+"""The size of a memtable's bloom filter relative to the memtable: about 15 bits for each small record."""
 TABLE_FILE_BYTES: Final = 64 * MIB
 _FLUSHES_MERGED: Final = 8
 MERGE_BYTES_MAX: Final = 25 * TABLE_FILE_BYTES
-"""The input of one merge, besides the flushed tables, which are merged all at once. RocksDB's default."""
+"""The largest input of one compaction, not counting level 0, whose tables are all taken. RocksDB's default."""
 _INFO_LOG_BYTES_MAX: Final = 1 * MIB
 _MEMTABLES_MAX: Final = 5 * _MEMTABLES_MERGED + 1
 _UNMERGED_TABLES_MAX: Final = 48
@@ -90,19 +68,19 @@ STALLS_AT: Final = {
     "rocksdb.num-files-at-level0": _UNMERGED_TABLES_MAX,
     "rocksdb.estimate-pending-compaction-bytes": _UNMERGED_BYTES_MAX,
 }
-"""Property → the value at which RocksDB delays writes. The node refuses writes well before."""
+"""For each RocksDB property, the value at which RocksDB delays writes. The node refuses writes well before that."""
 
 FAMILY_NAMES: Final = {Space.DATA: "default", Space.META: "meta", Space.HINTS: "hints"}
-"""RocksDB's name of each space's column family. DATA has the one that always exists."""
+"""The name of each space's column family. Records use "default", which RocksDB always creates."""
 
 STRICT_RECOVERY: Final = DBRecoveryMode.tolerate_corrupted_tail_records()
-"""An incomplete last record is an unfinished write, anything else wrong in the log is an error."""
+"""Recovery mode that ignores an incomplete last record of the log, and fails for any other damage."""
 
 SALVAGING_RECOVERY: Final = DBRecoveryMode.point_in_time()
-"""Replay the log up to the first thing wrong in it: what a loss of power leaves is a prefix of the writes."""
+"""Recovery mode that replays the log up to the first damage, which is right after a power cut."""
 
 SKIPPING_RECOVERY: Final = DBRecoveryMode.skip_any_corrupted_record()
-"""Replay all intact records of the log. Only for a store that is then known to have lost writes."""
+"""Recovery mode that replays all intact records of the log. The store must then be marked as having lost writes."""
 
 
 def database_options(cache: Cache, write_buffer_bytes: int, recovery_mode: DBRecoveryMode) -> Options:
@@ -120,7 +98,8 @@ def database_options(cache: Cache, write_buffer_bytes: int, recovery_mode: DBRec
     options.set_max_subcompactions(1)
     options.set_bytes_per_sync(1 * MIB)
     options.set_ratelimiter(BACKGROUND_BYTES_PER_S_MAX, _PORTION_INTERVAL_US, _FAIRNESS)
-    options.set_avoid_unnecessary_blocking_io(True)  # Or the end of a scan may delete tables on the event loop.
+    # Otherwise, closing an iterator may delete table files on the event loop.
+    options.set_avoid_unnecessary_blocking_io(True)
     options.set_keep_log_file_num(2)
     options.set_max_log_file_size(_INFO_LOG_BYTES_MAX)
     options.set_stats_dump_period_sec(0)
@@ -151,7 +130,7 @@ def family_options(cache: Cache, write_buffer_bytes: int) -> Options:
 
 
 def purging() -> CompactOptions:
-    """For a merge after which nothing is left of what was replaced or deleted: others may just move tables."""
+    """Return options for a compaction that rewrites every table, so that no replaced or deleted value remains."""
     options = CompactOptions()
     options.set_bottommost_level_compaction(BottommostLevelCompaction.force())
     return options

@@ -1,6 +1,6 @@
-"""A RocksDB column family as it was at one moment: one iterator, which seeks for each scan.
+"""A point-in-time view of a RocksDB column family, implemented with one iterator that seeks for each scan.
 
-Rejected: RocksDB's snapshots, which keep less. The iterators that `rocksdict` makes of one show later writes.
+RocksDB's snapshots are not used, because the iterators that `rocksdict` makes from them show later writes.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from quorate.base.errors import StorageError
 
 
 class RocksDbPin:
-    """See `quorate.base.ports.Pin`. Only this object refers to the iterator, which keeps the database open."""
+    """Implements the `Pin` port. It holds the only reference to its iterator, which keeps the database open."""
 
     def __init__(self, family: Rdict, failed: Callable[[Exception], StorageError]) -> None:
         self._iterator: RdictIter | None = family.iter()

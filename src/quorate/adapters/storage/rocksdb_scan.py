@@ -1,11 +1,7 @@
-"""One ordered walk over a range of a RocksDB column family.
+"""An ordered scan over a range of a RocksDB column family, which does not see writes made after it began.
 
-The iterator is made when the scan begins, so the walk sees one moment whatever is written meanwhile. It pins memory
-and files of that moment: it lets go of them at the range's end, at an error, when it is closed, when it is dropped, and
-when its engine is closed (a live iterator would keep the database open and its directory locked).
-
-Rejected: `rocksdict`'s own pair iterator, which is faster and ends silently when a read fails, so that a damaged block
-would look like the end of the data; and a generator, which would end silently when its engine is closed.
+A scan holds memory and files, and keeps the database open. It releases them when it ends, fails, is closed or dropped,
+or when its engine closes. `rocksdict`'s own faster iterator is not used, because it ends silently when a read fails.
 """
 
 from __future__ import annotations
@@ -20,10 +16,8 @@ from quorate.base.errors import StorageError
 
 
 class RocksDbScan(Iterator[tuple[bytes, bytes]]):
-    """Pairs with start ≤ key < end in key order, or `reverse`.
-
-    Raises `StorageError` if a read fails or the engine was closed.
-    """
+    """Iterates over the pairs with start ≤ key < end. Raises `StorageError` if a read fails or the engine was
+    closed."""
 
     __slots__ = ("__weakref__", "_closed_early", "_end", "_iterator", "_on_error", "_path", "_reverse", "_start")
 
@@ -39,9 +33,9 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         self._on_error = on_error
         options = ReadOptions()
         options.set_iterate_upper_bound(end)
-        # RocksDB keeps a pointer to these bytes, and the binding does not keep the bytes.
+        # Keep these bytes alive: RocksDB holds a pointer to them, and the binding holds no reference.
         self._end = end
-        # Compared here: `rocksdict` sets the upper bound when it is given a lower one.
+        # This class checks the lower bound itself, because `rocksdict` wrongly sets it as the upper bound.
         self._start = start
         self._path = path
         self._closed_early = False
@@ -74,13 +68,13 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         except Exception as error:
             self._on_error(error)
             failure = read_error(self._path, error)
-        del iterator  # The traceback must not keep it: it would keep the database open.
+        del iterator  # Drop the iterator, or the traceback would keep the database open.
         if failure is not None:
             raise failure
         raise StopIteration
 
     def close(self) -> None:
-        """Let go of what the scan pins. Further steps raise, unless the scan had ended."""
+        """Release the iterator. Further steps raise `StorageError`, unless the scan had already ended."""
         if self._iterator is not None:
             self._closed_early = True
             self._iterator = None

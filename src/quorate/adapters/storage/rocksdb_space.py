@@ -23,16 +23,16 @@ from quorate.base.ports import Space
 from quorate.node.reports.compaction import Room, Usage
 
 SLICE_FREE_BYTES: Final = 512 * MIB
-"""Room for what one slice may write before its input is deleted. RocksDB stops all writes if a compaction has none."""
+"""The free space that compacting one slice needs. RocksDB stops all writes if a compaction runs out of space."""
 FLUSH_TIMEOUT_S: Final = 15.0
 _ERRORS: Final = "rocksdb.background-errors"
 
 Slice = tuple[int, bytes | None, bytes | None]
-"""(column family, first key, last key); None is no bound."""
+"""A range to compact: column family, first key and last key. None means that the range is open at that end."""
 
 
 class RocksDbSpace:
-    """Of the database in `path`. No call may be running when it is closed. All raise `StorageError`."""
+    """Measures and compacts the database in `path`. Methods raise `StorageError`, and must return before it closes."""
 
     def __init__(self, path: Path, families: Callable[[], list[Rdict]]) -> None:
         self._path = path
@@ -41,7 +41,7 @@ class RocksDbSpace:
     def usage(self) -> Usage:
         with self._reported():
             data, hints = (self._families()[space] for space in (Space.DATA, Space.HINTS))
-            tables = data.live_files()  # Of all families.
+            tables = data.live_files()  # This lists the tables of all column families.
 
             def counted(what: str) -> int:
                 names = (f"rocksdb.num-{what}-active-mem-table", f"rocksdb.num-{what}-imm-mem-tables")
@@ -56,14 +56,16 @@ class RocksDbSpace:
             )
 
     def room(self) -> Room:
-        """Unlike the other methods, this one is quick enough for the event loop."""
+        """Return the disk's free space and RocksDB's need for it. Unlike the other methods, it is safe on the event
+        loop."""
         with self._reported():
             disk = shutil.disk_usage(self._path)
             memory_bytes = self._total("rocksdb.cur-size-all-mem-tables")
             return Room(disk.total, disk.free, memory_bytes + self._merged_bytes(MERGE_BYTES_MAX, memory_bytes))
 
     def _merged_bytes(self, deeper_bytes: int, memory_bytes: int = 0) -> int:
-        """The most that a merge writes if it takes all flushed tables, and `deeper_bytes` of the others."""
+        """Return the most that a compaction can write if it takes all level-0 tables and `deeper_bytes` of deeper
+        levels."""
         flushed_bytes = self._total("rocksdb.num-files-at-level0") * TABLE_FILE_BYTES
         return memory_bytes + min(self._total("rocksdb.live-sst-files-size"), flushed_bytes + deeper_bytes)
 
@@ -78,7 +80,7 @@ class RocksDbSpace:
                     flush_busy(family, FLUSH_TIMEOUT_S)
 
     def slices(self) -> list[Slice]:
-        """Ranges that together cover all keys of all families."""
+        """Return key ranges that together cover all column families, each with about one table of data."""
         with self._reported():
             families = self._families()
             tables = families[Space.DATA].live_files()
@@ -89,10 +91,10 @@ class RocksDbSpace:
         return [*others, *((int(Space.DATA), first, last) for first, last in ranges)]
 
     def compact(self, part: Slice) -> None:
-        """Rewrite the tables of one slice without what was replaced or removed."""
+        """Rewrite the tables of one slice without their replaced and deleted values."""
         options = CompactOptions()
         options.set_exclusive_manual_compaction(False)
-        # Otherwise RocksDB may move a table to the last level unread, with its removals.
+        # Otherwise RocksDB may move a table to the last level without rewriting it, and keep its deleted values.
         options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
         with self._reported():
             needed_bytes = self._merged_bytes(SLICE_FREE_BYTES)
@@ -100,7 +102,8 @@ class RocksDbSpace:
                 raise StorageError(f"a compaction needs {needed_bytes // MIB + 1} MiB of free space in {self._path}")
             space, first, last = part
             family = self._families()[space]
-            flush_busy(family, FLUSH_TIMEOUT_S)  # A compaction begins with RocksDB's own wait for a flush.
+            # A manual compaction first waits for a flush, without a time limit. So flush here, with a limit.
+            flush_busy(family, FLUSH_TIMEOUT_S)
             compact_range(self._families(), space, first, last, options)
 
     @contextlib.contextmanager
@@ -116,11 +119,12 @@ class RocksDbSpace:
 def compact_range(
     families: list[Rdict], space: int, first: bytes | None, last: bytes | None, options: CompactOptions
 ) -> None:
-    """Raises `OSError` if the merge fails. The binding does not report that, but RocksDB counts it."""
+    """Compact a key range. Raises `OSError` if RocksDB counts a new background error, which the binding would hide."""
     errors = families[Space.DATA].property_int_value(_ERRORS)
     families[space].compact_range(first, last, options)
     if families[Space.DATA].property_int_value(_ERRORS) != errors:
-        families[space].flush(False)  # This raises the merge's own error, unless RocksDB has got over it.
+        # A flush raises the failed compaction's own error, unless RocksDB has already recovered from it.
+        families[space].flush(False)
         raise OSError("a merge of files has failed; RocksDB's file LOG has the cause")
 
 

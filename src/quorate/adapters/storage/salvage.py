@@ -1,17 +1,13 @@
-"""Replaces a damaged database with a new one that has all its readable pairs (`readable`).
+"""Replaces a damaged database with a new one that has all its readable pairs.
 
-RocksDB cannot drop one bad block: every merge of that table fails, and then all writes do.
+RocksDB cannot drop one bad block: every compaction of that table fails, and then all writes do. A crash at any of these
+steps is safe:
 
-The steps are safe against a crash at any point:
-
-1. The pairs are copied to `rebuilding/`. The damaged database is only read.
-2. Its files are linked into `damaged/N/`, beside the list of the gaps.
-3. The marker says that the store was set back. The node then takes new actors, stops voting, and refills all
+1. The readable pairs are copied to `rebuilding/`. The damaged database is only read.
+2. The damaged files are linked into `damaged/N/`, beside the list of unreadable key ranges.
+3. The shutdown marker records a rollback. So the node will take new actor ids, stop voting and bootstrap all
    partitions, as it does after a restore from a snapshot.
-4. The new database takes the place of the old one.
-
-Rejected: a repair in place, which RocksDB does not offer; starting with an empty store (the readable records may be the
-only copies).
+4. The new database replaces the old one.
 """
 
 from __future__ import annotations
@@ -48,13 +44,13 @@ _OLD_NAME: Final = "replaced"
 _BATCH_BYTES: Final = MIB
 _MEMORY_BYTES: Final = 64 * MIB
 _FREE_FRACTION_MIN: Final = 0.03
-"""To be left after the copy: a node with less refuses writes."""
+"""The share of the disk that must remain free after the copy, because a node with less refuses writes."""
 
 
 def prepare(store: Path) -> None:
-    """Before a store is opened: finish an interrupted salvage. Raises `OSError`.
+    """Finish an interrupted salvage, before the store is opened. Raises `OSError`.
 
-    Raises `DamagedStore` if the manifest has lost its end, because RocksDB would delete the tables that it lacks.
+    Raises `DamagedStore` if the manifest is truncated, because RocksDB would delete the tables that it no longer lists.
     """
     _swap(store)
     if _manifest_lacks_tables(store):
@@ -108,7 +104,10 @@ def salvage(store: Path, check: Callable[[Snapshot], None] = lambda snapshot: No
 
 
 def kept_gaps(store: Path) -> list[Gap]:
-    """The gaps of all damaged databases that are still kept. An unreadable list counts as one gap over all keys."""
+    """Return the unreadable key ranges of all damaged databases that are still kept.
+
+    If such a list is itself unreadable, it counts as one range over all keys.
+    """
     found: list[Gap] = []
     for folder in sorted((store / DAMAGED_NAME).glob("[0-9]*")):
         try:
@@ -126,13 +125,17 @@ def _opened(store: Path) -> Snapshot:
     snapshot = Snapshot(database, of_node=True, without_manifest=True)
     if snapshot.dropped_tables:
         snapshot.close()
-        # Without the manifest, the keys of those tables are unknown, and values that they replaced would return.
+        # Without the manifest, the key ranges of damaged tables are unknown, so values that they replaced would return.
         raise StorageError(f"both its manifest and its table {snapshot.dropped_tables[0]} are damaged")
     return snapshot
 
 
 def _manifest_lacks_tables(store: Path) -> bool:
-    """A crash leaves unlisted tables too. So this needs a clean stop, or a manifest that is shorter than it was."""
+    """True if tables are missing from the manifest, and a crash cannot explain that.
+
+    A crash also leaves unlisted tables. So the last stop must have been clean, or the manifest shorter than it once
+    was.
+    """
     database, marker, mark = store / DATABASE_NAME, read_marker(store), read_high_water_mark(store)
     cut = mark is not None and manifest_is_cut(database, mark)
     if not (cut or (marker is not None and marker.state == "closed" and manifest_of(database))):
@@ -198,9 +201,9 @@ def _set_aside(store: Path, gaps: list[Gap]) -> None:
 
 
 def _swap(store: Path) -> None:
-    """Put a finished database in place, if there is one."""
+    """Replace the damaged database with the rebuilt one, if a rebuild has finished."""
     if (store / _READY_NAME).is_dir():
-        with suppress(FileNotFoundError):  # An earlier attempt has moved it.
+        with suppress(FileNotFoundError):  # An interrupted earlier attempt has already moved the damaged database.
             (store / DATABASE_NAME).rename(store / _OLD_NAME)
         (store / _READY_NAME).rename(store / DATABASE_NAME)
         sync_directory(store)

@@ -1,19 +1,16 @@
-"""The marker: a small file that tells a start whether the last incarnation of the store ended properly.
+"""The shutdown marker: a small file that shows at startup whether the store was closed properly.
 
-It is written at opening ("open") and at closing ("closed", with the log's last sequence number), and names the
-incarnation. With what the machine's memory says of that incarnation (`high_water_mark`), a later start concludes:
-- closed: nothing is missing, if the store still reaches the recorded sequence number;
-- open, and the memory agrees: the process died, the machine did not; what was written is there;
-- open, and the memory is silent: the machine went down, or this is a copy: writes may be missing;
-- the memory disagrees: the store was set back to an earlier state;
-- failed: the disk refused a write or a sync; a refused sync may have dropped earlier writes as well;
-- no marker, or a damaged one: nothing is known, so the worst is assumed.
+The engine writes it when it opens and closes the store. An *incarnation* is the time from one opening to the next. From
+the marker and the high-water mark, the next start concludes:
 
-Invariants:
-- the file on the disk is always one complete marker, the old or the new (`atomic_files`);
-- a damaged file is never believed: the first line is the marker, the second its checksum;
-- what a start finds is carried from incarnation to incarnation until it was acted upon, so that a node that dies
-  between learning it and acting on it is told again.
+- Closed: nothing is missing, if the store still reaches the recorded sequence number.
+- Open, and the high-water mark agrees: only the process died, and nothing is missing.
+- Open, without a high-water mark: the machine went down or the store was copied, so writes may be missing.
+- The high-water mark disagrees: the store was rolled back.
+- Failed, missing or damaged: writes may be missing.
+
+The file is replaced atomically, and has a checksum. A finding is carried into each new marker until the node has acted
+on it, so it survives another crash.
 """
 
 from __future__ import annotations
@@ -34,19 +31,19 @@ MARKER_BYTES_MAX: Final = 4096
 
 
 class Marker(msgspec.Struct, frozen=True):
-    """One state of the store. JSON on the disk, so that people can read it."""
+    """The content of the shutdown marker, which is stored as JSON."""
 
     state: Literal["open", "closed", "failed"]
     incarnation: int
-    """A random number for the time from one opening to the next; 0: unknown."""
+    """A random number that identifies one opening of the store, or 0 if it is unknown."""
     before: int
-    """The incarnation before this one: a process that dies while it opens the store leaves the memory of that."""
+    """The previous incarnation. The high-water mark still names it if the process died while opening the store."""
     sequence: int
     """RocksDB's sequence number when the marker was written; a store that ends below it has lost writes."""
     suspect: bool
-    """Writes may be missing, and nobody has acted on that yet."""
+    """True if writes may be missing, and the node has not yet acted on that."""
     witness: Witness = Witness.AGREES
-    """What the machine's memory said, and nobody has acted on yet."""
+    """The result of the comparison with the high-water mark, kept until the node has acted on it."""
     format: int = DATA_FORMAT
 
 
@@ -83,7 +80,7 @@ def refuse_newer_marker(directory: Path) -> None:
 
 
 def write_marker(directory: Path, marker: Marker) -> None:
-    """Replace the marker durably. Raises `OSError`; then a complete marker stands, as a rule the old one."""
+    """Replace the marker durably. Raises `OSError`, after which the file is still a complete old or new marker."""
     body = msgspec.json.encode(marker)
     replace_file(directory / MARKER_NAME, body + b"\n" + _checksum_line(body))
 

@@ -1,8 +1,7 @@
-"""A copy of a store's files, opened for reading: what a backup holds.
+"""Opens a copy of a store's files for reading, such as one node's part of a backup.
 
-RocksDB and its binding write logs and settings into every directory that they open. So they get a temporary one, with
-links to the files: the copy may be on a read-only file system, and several processes may read it. RocksDB verifies the
-checksum of each block that it reads.
+RocksDB and its binding write into every directory that they open. So they get a temporary directory with links to the
+files, and the copy can be read-only or read by several processes.
 """
 
 from __future__ import annotations
@@ -35,20 +34,20 @@ from quorate.base.limits import MIB
 from quorate.base.ports import Space
 
 _CACHE_BYTES: Final = 8 * MIB
-"""Each block is read once."""
+"""The block cache can be small, because each block is read only once."""
 _OPEN_FILES_MAX: Final = 32
-"""Of one copy, as those of all nodes are open at a time."""
+"""The limit of open files for one copy. It is low because a restore opens the copies of all nodes together."""
 SETTINGS_NAME: Final = "rocksdict-config.json"
-"""The binding's own, which it writes anew."""
+"""The settings file of `rocksdict`, which it rewrites whenever it opens a database."""
 
 
 class Snapshot:
-    """The store in `directory`. Raises `StorageError` if it cannot be read. Close it after use.
+    """A read-only view of the store in `directory`. Raises `StorageError` if it is unreadable. Close it after use.
 
-    `of_node`: it is the store of a stopped node, whose log may be torn. It is read up to the damage, as a start does.
-    `damaged`: open it even if tables are missing or cut off; reads that need them raise `DamagedBlock`. A node's log is
-    then read beyond its damage.
-    `without_manifest`: go by the intact tables that are there. Only scans are right then, as levels are unknown.
+    - `of_node`: the store belongs to a stopped node, so its log may be torn, and is read up to the damage.
+    - `damaged`: open it even if tables are missing or truncated, and read a node's log beyond its damage. Reads that
+      need a broken table raise `DamagedBlock`.
+    - `without_manifest`: use all intact tables in the directory. Only scans are then correct, as levels are unknown.
     """
 
     def __init__(
@@ -56,11 +55,11 @@ class Snapshot:
     ) -> None:
         self._directory = directory
         self.dropped_tables: list[str] = []
-        """Those that are not intact, if it goes without a manifest."""
+        """The names of the damaged tables that were left out, if the store was opened `without_manifest`."""
         self._whole_tables: Snapshot | None = None
         try:
             self._links = tempfile.TemporaryDirectory(prefix="quorate-")
-        except FileNotFoundError:  # A container may have no place for temporary files but its volume.
+        except FileNotFoundError:  # In a container, the data volume may be the only place for temporary files.
             self._links = tempfile.TemporaryDirectory(prefix="quorate-", dir=directory.parent)
         cache = Cache(_CACHE_BYTES)
         of_torn_log = SKIPPING_RECOVERY if damaged or without_manifest else SALVAGING_RECOVERY
@@ -82,17 +81,17 @@ class Snapshot:
             raise read_error(directory, error) from error
 
     def scan(self, space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs with start ≤ key < end, in key order. Raises `StorageError`."""
+        """Iterate over the pairs with start ≤ key < end, in key order. Raises `StorageError`."""
         return RocksDbScan(self._families[space], self._directory, start, end)
 
     def pairs_from(self, space: Space, start: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs from `start` on. Faster than `scan`, but a failed read looks like the end of the data."""
+        """Iterate over the pairs from `start` on. It is faster than `scan`, but ends silently if a read fails."""
         options = ReadOptions()
         options.fill_cache(False)  # type: ignore[call-arg]
         return self._families[space].items(from_key=start, read_opt=options)  # type: ignore[return-value]
 
     def get(self, space: Space, key: bytes) -> bytes | None:
-        """Raises `StorageError`."""
+        """Return the value of `key`, or None if there is none. Raises `StorageError`."""
         try:
             found: bytes | None = self._families[space].get(key)
         except Exception as error:
@@ -100,7 +99,7 @@ class Snapshot:
         return found
 
     def keys_in_whole_tables(self, space: Space, start: bytes, end: bytes) -> Iterator[bytes]:
-        """Keys that the log or an intact table has. A damaged table may have replaced or deleted them."""
+        """Yield the keys in the log and the intact tables. A damaged table may have replaced or deleted any of them."""
         with suppress(DamagedBlock):
             if self._whole_tables is None:
                 self._whole_tables = Snapshot(self._directory, of_node=True, without_manifest=True)
@@ -108,15 +107,15 @@ class Snapshot:
                 yield key
 
     def sequence(self) -> int:
-        """RocksDB's number of the last write."""
+        """Return RocksDB's sequence number of the last write."""
         return self._database.latest_sequence_number()
 
     def tables(self) -> list[str]:
-        """The names of its files with data; the log is not among them."""
+        """Return the file names of the store's live tables."""
         return sorted(Path(file["name"]).name for file in self._database.live_files())
 
     def close(self) -> None:
-        """Idempotent. Scans that were not read to their end must be dropped before."""
+        """Close the store. Drop all unfinished scans first. Safe to call twice."""
         if self._whole_tables is not None:
             self._whole_tables.close()
             self._whole_tables = None
@@ -128,7 +127,7 @@ class Snapshot:
 
 
 def _mend_current(links: Path) -> None:
-    """The file CURRENT only names the newest manifest."""
+    """Recreate the file CURRENT if it is missing or broken. It only holds the name of the newest manifest."""
     named = manifest_of(links)
     newest = max(links.glob("MANIFEST-*"), key=lambda file: manifest_number(file.name), default=None)
     if newest is not None and (named is None or not named.exists()):
@@ -137,9 +136,9 @@ def _mend_current(links: Path) -> None:
 
 
 def _declare_families(directory: Path, links: Path) -> None:
-    """Add an empty table for each family. A repair drops the logged writes of families that have no table.
+    """Add an empty table for each column family, because RocksDB's repair drops logged writes of families without one.
 
-    The log names families by number. RocksDB's file of options lists them in that order.
+    The log identifies families by number, and RocksDB's options file lists them in that order.
     """
     listed = max(directory.glob("OPTIONS-*"), default=None)
     names = re.findall(r'\[CFOptions "(\w+)"\]', listed.read_text(errors="replace")) if listed else []
@@ -157,14 +156,15 @@ def _declare_families(directory: Path, links: Path) -> None:
 
 
 def _make_manifest(links: Path) -> list[str]:
-    """Have RocksDB list the intact tables; returns the names of the others. It changes no file behind a link."""
+    """Let RocksDB build a manifest from the intact tables, and return the names of the others. The originals stay
+    intact."""
     for file in [*links.glob("MANIFEST-*"), *links.glob("CURRENT")]:
         file.unlink()
     cache = Cache(_CACHE_BYTES)
     options = database_options(cache, _CACHE_BYTES, SALVAGING_RECOVERY)
     options.set_disable_auto_compactions(True)
     Rdict.repair(str(links), options)
-    # Families without a table are unknown by now, and a read-only database cannot add them.
+    # The repair has dropped column families without tables, and a read-only database cannot create them again.
     families = dict.fromkeys(FAMILY_NAMES.values(), options)
     Rdict(str(links), options, families).close()
     return sorted(table.name for table in links.glob("lost/*.sst") if table.is_symlink())
@@ -173,7 +173,7 @@ def _make_manifest(links: Path) -> list[str]:
 def _link(directory: Path, links: Path) -> None:
     for file in directory.iterdir():
         if file.name in (SETTINGS_NAME, "LOCK", "IDENTITY") or file.name.startswith(("LOG", "OPTIONS-")):
-            continue  # RocksDB or its binding would write through the link.
+            continue  # RocksDB or its binding would overwrite this file through the link.
         if (file.suffix == ".log" or file.name.startswith("MANIFEST-")) and blocking_records(file):
             disarm(shutil.copyfile(file, links / file.name))
         else:

@@ -105,7 +105,7 @@ def rotate_command(now: bool, timeout_s: int, yes: bool, node: str, password: st
 
 
 def _wait(link: ClusterLink, document: dict[str, Any], timeout_s: float) -> dict[str, Any]:
-    """Until all members accept the new secret; a member that runs needs a moment."""
+    """Wait until all members accept the new secret, for at most `timeout_s`."""
     ends_at = time.monotonic() + max(timeout_s, 2 * POLL_INTERVAL_S)
     said: list[str] = []
     while document["rotating"] and (needed := needed_by(document)):

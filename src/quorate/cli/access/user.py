@@ -1,7 +1,7 @@
-"""user list, set, password, delete: who may do what with the cluster.
+"""The commands under `quorate user`, which manage users and their rights.
 
-A password is hashed here, so that no other program sees it. It comes from a prompt, a file or the environment: other
-users of the machine can read command lines.
+Passwords are hashed here, so no other program sees them. They come from a prompt, a file or the environment, because
+other users of the machine can read command lines.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ NEW_PASSWORD: Final = "QUORATE_NEW_PASSWORD"
 
 
 def new_password_options(function: Any) -> Any:
-    """Where a new password comes from, if it is not to be generated."""
+    """Add the options that supply a new password. Without them, the command generates one."""
     function = click.option(
         "--password-file", type=LocalPath(), help="Read the new password from the first line of a file."
     )(function)
@@ -166,12 +166,13 @@ def delete_command(name: str, node: str, password: str | None, as_json: bool) ->
 
 
 def _buckets(given: tuple[str, ...]) -> list[str] | None:
-    """None: the option was not given, so nothing changes."""
+    """Return the buckets of --read or --write, or None if the option was not given."""
     return [bucket for bucket in given if bucket] if given else None
 
 
 def _new_password(name: str, file: Path | None, ask: bool) -> str:
-    """The password that a person has chosen; empty: generate one. Raises `CallerError`."""
+    """Return the password that the user supplied, or an empty string if one should be generated. Raises
+    `CallerError`."""
     if ask:
         if not sys.stdin.isatty():
             raise CallerError(f"--ask needs a terminal. Use --password-file, or {NEW_PASSWORD}")
@@ -192,7 +193,7 @@ def _new_password(name: str, file: Path | None, ask: bool) -> str:
 
 
 def _set_password(link: Link, name: str, change: UserChange, chosen: str, as_json: bool) -> None:
-    """Make `chosen` valid, or a password that is generated and shown."""
+    """Send `change` with the password `chosen`. If `chosen` is empty, generate a password and print it."""
     password = chosen or secrets.token_urlsafe(GENERATED_BYTES)
     hashed = (hash_slowly if chosen else hash_random)(password.encode(), secrets.token_bytes(SALT_BYTES))
     body = f"{hashed.kind}:{hashed.salt.hex()}:{hashed.digest.hex()}"

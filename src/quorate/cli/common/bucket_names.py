@@ -1,4 +1,5 @@
-"""Notices a misspelled bucket. A bucket is never created, so it exists if it has keys or properties."""
+"""Detects misspelled bucket names. Buckets are never created, so one counts as existing if it has keys or
+properties."""
 
 from __future__ import annotations
 
@@ -17,7 +18,7 @@ def has_properties(link: Link, bucket: bytes) -> bool:
 def may_hold_keys(link: Link | ClusterLink, bucket: bytes) -> bool:
     try:
         cursor, keys = link.command("KV.KEYS", bucket, "LIMIT", 1)
-    except (CallerError, Unavailable):  # The user may lack the right to list it.
+    except (CallerError, Unavailable):  # The user may lack the right to list the bucket's keys.
         return True
     return bool(cursor or keys)
 
@@ -27,6 +28,7 @@ def unknown_bucket(bucket: bytes) -> str:
 
 
 def warn_if_unknown(link: Link, bucket: bytes) -> None:
-    """For commands that are also right for an empty bucket, so that scripts can repeat them."""
+    """Warn if `bucket` does not exist. It is only a warning, so that scripts can repeat a command on an empty
+    bucket."""
     if not (has_properties(link, bucket) or may_hold_keys(link, bucket)):
         click.echo(f"warning: {unknown_bucket(bucket)}", err=True)

@@ -24,7 +24,7 @@ def even_if_running_option(function: F) -> F:
 
 
 def remedy_options(function: F) -> F:
-    """The fields of a `node.store.Remedy`."""
+    """Add the options with which an operator accepts a risk of removing nodes (the fields of `Remedy`)."""
     function = click.option(
         "--accept-partial-transactions", is_flag=True, help="Continue even if transactions could remain half-applied."
     )(function)

@@ -1,4 +1,4 @@
-"""Options that commands share, and how bytes from the command line are read."""
+"""Options that many commands share, and the conversion of command-line arguments to bytes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def json_option(function: F) -> F:
 
 
 def node_options(function: F) -> F:
-    """--node, --user, --password, --tls, --json: what every command needs that talks to a running node."""
+    """Add the options of every command that talks to a running node: --node, --user, --password, --tls and --json."""
 
     @wraps(function)
     def command(*arguments: Any, user: str | None, password: str | None, **options: Any) -> Any:
@@ -54,13 +54,13 @@ def node_options(function: F) -> F:
 
 
 def cluster_password_option(function: F) -> F:
-    """--password of commands that start nodes: the one that the user `default` has from then on."""
+    """Add --password to a command that starts nodes. It sets the password of the user `default`."""
 
     def checked(context: click.Context, parameter: click.Parameter, password: str | None) -> str | None:
         user = os.environ.get("QUORATE_USER") or DEFAULT_USER
         source = context.get_parameter_source("password")
         if password and user != DEFAULT_USER and source is click.core.ParameterSource.ENVIRONMENT:
-            # Otherwise the application's password would get every right.
+            # Refuse another user's password here, or it would become the password of `default`, who has every right.
             raise CallerError(
                 f"QUORATE_PASSWORD is the password of {user}, as QUORATE_USER says, and not the cluster's. "
                 "Unset QUORATE_USER, or both"
@@ -76,7 +76,8 @@ def cluster_password_option(function: F) -> F:
 
 
 def _in_terms_of_this_command(error: Forbidden) -> Forbidden:
-    """The nodes name the request that they refused, and people know only the command that made it."""
+    """Reword a permission error to name the `quorate` command that the user ran, instead of the request that it
+    sent."""
     user, no_admin, _ = str(error).partition(NO_ADMIN)
     if not no_admin:
         return error
@@ -92,21 +93,21 @@ def timeout_option(function: F) -> F:
 
 
 def bucket_bytes(text: str) -> bytes:
-    """The bucket that a person typed; raises `CallerError`."""
+    """Return the bytes of a bucket name from the command line. Raises `CallerError` if the name is invalid."""
     bucket = os.fsencode(text)
     check_bucket_name(bucket)
     return bucket
 
 
 def key_bytes(text: str) -> bytes:
-    """The key that a person typed, as the bytes that the shell passed; raises `CallerError`."""
+    """Return the exact bytes of a key from the command line. Raises `CallerError` if the key is invalid."""
     key = os.fsencode(text)
     check_key(key)
     return key
 
 
 def write_bytes(body: bytes) -> None:
-    """Raw bytes to stdout, in order with everything printed before."""
+    """Write raw bytes to stdout, after any text that is still buffered."""
     stream = sys.stdout
     stream.flush()
     binary = getattr(stream, "buffer", None)

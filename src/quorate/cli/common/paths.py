@@ -1,4 +1,4 @@
-"""Paths on the command line."""
+"""Checks paths that are given on the command line."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 _REMOTE = re.compile(r"[A-Za-z0-9][\w+.:-]+:/|[\w.-]+@[\w.-]+:")
-"""How URLs begin, and the remote paths of scp, rsync and rclone: s3://bucket, host:/path, user@host:path."""
+"""Matches URLs, and the remote paths of scp, rsync and rclone: s3://bucket, host:/path, user@host:path."""
 
 
 class LocalPath(click.Path):

@@ -15,10 +15,10 @@ PROGRAM = "quorate"
 
 
 def program_name() -> str:
-    """`quorate` if that is what the shell would run, else the path by which this process was started."""
+    """Return `quorate` if the shell would find this program by that name, or else the path by which it was started."""
     started_as = Path(sys.argv[0])
     if started_as.name != PROGRAM or not started_as.is_file():
-        return PROGRAM  # Started as a module, or in a test: there is no better name.
+        return PROGRAM  # The program was started as a module or by a test, so it has no path of its own.
     found = shutil.which(PROGRAM)
     if found is not None and Path(found).samefile(started_as):
         return PROGRAM

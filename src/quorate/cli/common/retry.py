@@ -1,8 +1,7 @@
-"""Retries for long jobs: they outlast a node's restart, and end with a clear message if the cluster stays away.
+"""Retries for long jobs such as imports, which should outlast the restart of a node.
 
-A job stops when none of its requests has succeeded for `patience_s`.
-
-Rejected: a number of attempts for each row. With a thousand rows in flight and one slow node, some row always runs out.
+A job stops when none of its requests has succeeded for `patience_s`. A limit for each row would not work: with a
+thousand rows in flight and one slow node, some row always runs out of attempts.
 """
 
 from __future__ import annotations
@@ -24,19 +23,19 @@ T = TypeVar("T")
 
 
 class Patience:
-    """Retries what may be retried, for as long as the job as a whole gets anywhere."""
+    """Retries the requests of one job, as long as any of them has succeeded within the last `patience_s`."""
 
     def __init__(self, patience_s: float = PATIENCE_S_DEFAULT) -> None:
         self._patience_s = patience_s
         self.attempt_ms = 1000 * min(ATTEMPT_MAX_S, max(ATTEMPT_MIN_S, patience_s))
-        """Time limit of an attempt: longer than a service would wait, for a job prefers to wait for a busy cluster."""
+        """The time limit of one attempt. It is generous, because a batch job should wait for a busy cluster."""
         self._succeeded_at = time.monotonic()
         self.retries = 0
 
     async def call(self, attempt: Callable[[], Awaitable[T]], only_overloaded: bool = False) -> T:
-        """The result of `attempt`, which must be safe to repeat.
+        """Return the result of `attempt`, which must be safe to repeat.
 
-        Raises `Unavailable` once patience is used up, also if the last outcome was unknown: the job is to be run again.
+        Raises `Unavailable` when the job has made no progress for too long, even if the last outcome was unknown.
         """
         delay_s = DELAY_MIN_S
         while True:
@@ -51,7 +50,7 @@ class Patience:
                     ) from None
                 self.retries += 1
                 least_s = error.retry_after_ms / 1000 if isinstance(error, Overloaded) else 0.0
-                # Rows that failed together must not come back together.
+                # Add jitter, so that rows that failed together do not retry together.
                 await asyncio.sleep(max(least_s, delay_s * (0.5 + random.random() / 2)))
                 delay_s = min(delay_s * 2, DELAY_MAX_S)
             else:

@@ -1,4 +1,4 @@
-"""The asynchronous client, as the long-running commands use it: gets, pages of keys, and puts of an import."""
+"""Wraps the asynchronous client for imports, exports and restores, which send many requests concurrently."""
 
 from __future__ import annotations
 
@@ -27,12 +27,13 @@ _UNKNOWN_TO_OLD_NODES = ("unknown option '", "unknown command '", "wrong number 
 
 
 class OldNode(QuorateError):
-    """A node is too old for this command. It is no `CallerError`, which an import takes for the refusal of one row."""
+    """A node is too old for this command. It is not a `CallerError`, because an import would then reject only one
+    row."""
 
 
 @contextmanager
 def old_nodes_refused() -> Iterator[None]:
-    """Raise `OldNode` if a node does not understand a request. Without it, keys would get wrong lifetimes."""
+    """Raise `OldNode` if a node does not understand a request. Continuing without it would give keys wrong TTLs."""
     try:
         yield
     except CallerError as error:
@@ -44,7 +45,7 @@ def old_nodes_refused() -> Iterator[None]:
 
 
 class ClusterAccess:
-    """Enter it to connect, leave it to disconnect; raises `Unavailable` if no node answers."""
+    """A connection to the whole cluster, as an async context manager. Raises `Unavailable` if no node answers."""
 
     def __init__(self, node: str, password: str | None, timeout_ms: float) -> None:
         self._node = node
@@ -60,7 +61,7 @@ class ClusterAccess:
 
     @property
     def cluster_id(self) -> str:
-        """Of the cluster that it is connected with."""
+        """The id of the connected cluster."""
         return self.calls.cluster_id
 
     def bucket(self, name: bytes) -> Bucket:
@@ -70,12 +71,12 @@ class ClusterAccess:
         return BucketSource(self, name)
 
     def addresses(self) -> list[str]:
-        """Those that were given, and then the members'."""
+        """Return the addresses from the command line, followed by those of the members."""
         members = self.calls.member_addresses()
         return list(dict.fromkeys([*[one.strip() for one in self._node.split(",")], *members]))
 
     async def part(self, bucket: bytes, key: bytes, cursor: bytes) -> list[Any]:
-        """See `exporter.ReadPart`."""
+        """Read the part of a large collection that begins at `cursor`, with KV.GETPART."""
         command = _command(b"KV.GETPART", bucket, key, list, cursor, b"LIFETIMES")
         with old_nodes_refused():
             reply: list[Any] = await self.calls.execute(command, bucket, None)
@@ -83,13 +84,13 @@ class ClusterAccess:
 
 
 def _command(verb: bytes, bucket: bytes, key: bytes, expects: type, *arguments: bytes) -> Command:
-    """One that is safe to repeat."""
+    """Build a command on one key that is safe to retry."""
     name = canonical_name(bucket, key)
     return Command(verb.decode(), encode(verb, name, *arguments), expects, Safety.READ, slot_of_name(name))
 
 
 def _extended(command: Command, *arguments: bytes) -> Command:
-    """`command` with more arguments."""
+    """Return a copy of `command` with `arguments` appended."""
     count, rest = command.head[1:].split(b"\r\n", 1)
     added = encode(*arguments).split(b"\r\n", 1)[1]
     command.head = b"*%d\r\n%b%b" % (int(count) + len(arguments), rest, added)
@@ -97,7 +98,7 @@ def _extended(command: Command, *arguments: bytes) -> Command:
 
 
 class BucketSource:
-    """Reads a bucket for an export. See `exporter.Source`."""
+    """Reads a bucket for an export. Implements `exporter.Source`."""
 
     def __init__(self, access: ClusterAccess, bucket: bytes) -> None:
         self._access = access
@@ -114,7 +115,7 @@ class BucketSource:
 
 
 class BucketSink:
-    """Puts values into a bucket, or its `staged` bucket generation, with operation ids from outside (`importer`)."""
+    """Writes an import's rows to a bucket, or to its `staged` epoch. Implements `importer.Sink`."""
 
     def __init__(self, access: ClusterAccess, bucket: bytes, staged: int = 0) -> None:
         self._staged = staged
@@ -122,7 +123,8 @@ class BucketSink:
         self._bucket = bucket
 
     async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
-        """See `importer.Sink`. Raises `CallerError`, `Unavailable`, `OutcomeUnknown`."""
+        """Store one value, as `importer.Sink.put` describes. Raises `CallerError`, `Unavailable` or
+        `OutcomeUnknown`."""
         with old_nodes_refused():
             if not value.members_before:
                 return await self._put(key, value, operation, context, age_ms)
@@ -133,22 +135,23 @@ class BucketSink:
         command = commands.put_command(
             self._bucket, key, value.data, operation, context, None, None, value.content_type, None, False
         )
-        # A resumed import may send it again. Only writes that are marked from the first attempt on are still recognised
-        # after a client has replaced them (`Sibling.ended`).
+        # A resumed import may send this write again. Nodes recognise a retry of an overwritten value only if its first
+        # attempt was already flagged as repeatable.
         command.repeated, command.age_ms = True, age_ms
         command = self._directed(_extended(command, *_lifetime_option(value.expires_ms)))
         reply: bytes = await self._calls.execute(command, self._bucket, None)
         return reply.decode("ascii")
 
     async def _put_part(self, key: bytes, part: Value, context: str | None, is_retry: bool) -> None:
-        """The node checks that the part continues the collection of `context`. A file that was split has no context."""
+        """Add `part` to the collection that `context` names. The context is empty if the first part was in another
+        file."""
         words = [b"%d" % part.members_before, part.content_type.encode(), part.data, *_lifetime_option(part.expires_ms)]
-        if is_retry and not self._staged:  # No client writes a staged bucket.
+        if is_retry and not self._staged:  # A staged bucket needs no check, because clients cannot write to it.
             words.append(b"RETRY")
         if context:
             words += [b"CTX", context.encode()]
         command = _command(b"KV.PUTPART", self._bucket, key, bytes, *words)
-        command.safety = Safety.ONCE  # The importer repeats it, as a retry.
+        command.safety = Safety.ONCE  # The importer retries this write itself, with the checks that a retry needs.
         reply = await self._calls.execute(self._directed(command), self._bucket, None)
         if not (context and reply == b"OK") and not self._staged:
             await self._require_members(key, part)
@@ -159,7 +162,7 @@ class BucketSink:
         if kind not in _COUNTS:
             return
         document = json.loads(part.data)
-        # Each part of a stream counts its head, beside at least one entry.
+        # Each part of a stream repeats the stream's header, which counts as one member.
         added = len(document.get("entries", ()) if kind == "stream" else document)
         wanted = added + part.members_before // (2 if kind == "stream" else 1)
         try:
@@ -170,17 +173,17 @@ class BucketSink:
             raise CallerError(_TOO_FEW)
 
     async def ttl_ms(self) -> int:
-        """See `importer.Sink`."""
+        """Return the bucket's `ttl` in milliseconds, or 0 if it has none."""
         return 1000 * int((await Bucket(self._calls, self._bucket, None).properties())["ttl"])
 
     async def exists(self, key: bytes) -> bool:
-        """See `importer.Sink`."""
+        """True if `key` holds a value."""
         if self._staged:
             return bool(await self.values(key))
         return bool(await self._calls.execute(_command(b"EXISTS", self._bucket, key, int), self._bucket, None))
 
     async def values(self, key: bytes) -> list[bytes]:
-        """The values that `key` holds; an empty one stands for a very large collection. Raises `QuorateError`."""
+        """Return the values of `key`. A very large collection is returned as empty bytes. Raises `QuorateError`."""
         command = self._directed(commands.get_command(self._bucket, key, None))
         try:
             _, siblings = await self._calls.execute(command, self._bucket, None)
@@ -195,7 +198,7 @@ class BucketSink:
 
 
 def _lifetime_option(expires_ms: int | None) -> list[bytes]:
-    """The options of a put for `Value.expires_ms`."""
+    """Return the options of KV.PUT that set the expiry `expires_ms` (see `Value.expires_ms`)."""
     if expires_ms is None:
         return []
     return [b"PXAT", b"%d" % expires_ms] if expires_ms else [b"TTL", b"0"]

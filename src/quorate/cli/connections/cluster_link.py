@@ -23,7 +23,7 @@ ANSWER_TIMEOUT_S = 20.0
 
 
 class ClusterLink:
-    """A conversation with the node `node`, or with another member once that one is gone.
+    """Sends requests to `node`, or to another member once that node is gone.
 
     Raises `Unavailable` if `node` does not answer at first.
     """
@@ -34,17 +34,17 @@ class ClusterLink:
         self._link: Link | None = Link(node, password, ANSWER_TIMEOUT_S)
 
     def ask(self, *arguments: bytes | str | int, write: bool = False) -> Any:
-        """The document that one node answers with, as `Link.document`; nothing is repeated."""
+        """Send one command to the current node without retries, and return its JSON reply."""
         return self._connected().document(*arguments, write=write)
 
     def command(self, *arguments: bytes | str | int) -> Any:
-        """The reply of one node, as `Link.command`; nothing is repeated."""
+        """Send one command to the current node without retries, and return its raw reply."""
         return self._connected().command(*arguments)
 
     def question(self, *arguments: bytes | str | int, write: bool = False) -> Any:
-        """The same of whichever known member answers; raises `Unavailable` if none does.
+        """Return the JSON reply of the first known member that answers. Raises `Unavailable` if none does.
 
-        A `write` goes to the next member only if the one before it has certainly not done it.
+        A `write` moves on to the next member only if the previous one has certainly not done it.
         """
         problem: QuorateError | None = None
         for _ in range(len(self._addresses)):
@@ -64,9 +64,9 @@ class ClusterLink:
         raise problem
 
     def learn_members(self) -> dict[str, Any]:
-        """The document of KV.MEMBERS; from now on any of these members may be asked.
+        """Fetch and return KV.MEMBERS, and use these members as fallbacks from now on.
 
-        After each of them it is the turn of the node that answers now: behind port forwarding no other can be reached.
+        The current node is retried after each fallback, because behind port forwarding it is the only reachable one.
         """
         document: dict[str, Any] = self.question("KV.MEMBERS")
         here = self._addresses[0]
@@ -117,7 +117,7 @@ class ClusterLink:
         return self._link
 
     def _move_on(self) -> None:
-        """Ask another member next."""
+        """Switch to the next member for the following request."""
         self.close()
         self._addresses.append(self._addresses.pop(0))
 

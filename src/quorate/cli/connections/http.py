@@ -1,4 +1,4 @@
-"""One request to a node's HTTP port."""
+"""Sends a single GET request to a node's HTTP port."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from quorate.server.settings.addresses import parse_address
 
 
 def http_get(address: str, path: str, timeout_s: float, bytes_max: int) -> bytes:
-    """The beginning of the body, whatever the status. Empty if nothing answers."""
+    """Return the first `bytes_max` bytes of the response, whatever its status. Return empty bytes if nothing
+    answers."""
     host, port = parse_address(address)
     tls = tls_context()
     connection = (

@@ -27,7 +27,7 @@ from quorate.server.settings.addresses import parse_address
 
 CONNECT_TIMEOUT_S = 5.0
 REPLY_TIMEOUT_S = REQUEST_TIMEOUT_MAX_MS / 1000 + 5.0
-"""Longer than any deadline a node keeps: only a node that hangs is given up on our side."""
+"""How long to wait for a reply. It exceeds every deadline of a node, so it only expires if the node hangs."""
 
 _ERRORS: dict[FailureKind, type[QuorateError]] = {
     FailureKind.REFUSED: CallerError,
@@ -41,13 +41,13 @@ _ERRORS: dict[FailureKind, type[QuorateError]] = {
 
 
 class PasswordRefused(CallerError):
-    """A node does not accept the password. Another one may, while it is being changed."""
+    """A node has refused the password. Another node may accept it while the password is being changed."""
 
 
 class Link:
-    """A connection to a node at `addresses` ("host:port,…"); raises `Unavailable` if none answers there.
+    """A connection to the first node in `addresses` ("host:port,…") that answers. Raises `Unavailable` if none does.
 
-    `patience_ms`: so long it goes on trying, to connect and to have each command done; None: not at all.
+    With `patience_ms`, it retries connecting and each command for that long.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class Link:
     ) -> None:
         self._addresses = {each.strip(): parse_address(each.strip(), "--node") for each in addresses.split(",")}
         self._address = next(iter(self._addresses))
-        """Where it is connected, or was."""
+        """The address of the current or most recent connection."""
         self._password = password
         self._reply_timeout_s = reply_timeout_s
         self._patience_ms = patience_ms
@@ -67,15 +67,14 @@ class Link:
         self._patiently(self._connect)
 
     def command(self, *arguments: bytes | str | int, write: bool = False) -> Any:
-        """The reply to one command: bytes, int, None or a list of such.
+        """Send one command, and return its reply: bytes, int, None or a list of those. Raises the node's error.
 
-        Raises the error that the node reports. If the connection is lost first: `OutcomeUnknown` for a `write`,
-        `Unavailable` for anything else.
+        If the connection is lost first, it raises `OutcomeUnknown` for a `write`, and `Unavailable` otherwise.
         """
         return self._patiently(lambda: self._exchange(arguments, write))
 
     def _patiently(self, attempt: Callable[[], Any]) -> Any:
-        """What `attempt` returns, which was not done as long as it raises `Unavailable`."""
+        """Return the result of `attempt`, and retry it within the time limit while it raises `Unavailable`."""
         pauses = Pauses(time.monotonic() * 1000 + (self._patience_ms or 0))
         while True:
             try:
@@ -92,7 +91,8 @@ class Link:
             self.close()
         connection = self._connection or self._connect()
         if len(arguments) > 1 and isinstance(arguments[1], bytes) and arguments[1].startswith(DEFAULT_BUCKET + b":"):
-            # Otherwise, a cluster that was upgraded from the first release takes `default:x` for the key `x`.
+            # Identify as a current client. Otherwise, a cluster that was upgraded from the first release reads
+            # `default:x` as the key `x`.
             self._ask(connection, ("KV.CLUSTER", "UNORDERED"))
         return self._ask(connection, arguments, write)
 
@@ -112,7 +112,7 @@ class Link:
         return reply
 
     def _connect(self) -> Connection:
-        """Connect to the first address whose node answers and accepts the password; each is asked once."""
+        """Connect to the first address whose node answers and accepts the password. Each address is tried once."""
         problems: dict[str, QuorateError] = {}
         for address in self._addresses:
             try:
@@ -135,7 +135,8 @@ class Link:
         timeout_s = CONNECT_TIMEOUT_S if self._patience_ms is None else min(CONNECT_TIMEOUT_S, self._patience_ms / 1000)
         try:
             connected = socket.create_connection(self._addresses[address], timeout_s)
-            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # On macOS it fails after a reset.
+            # On macOS, this call fails if the connection was already reset.
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         except OSError as error:
             from quorate.cli.connections.missing_node import advice  # noqa: PLC0415 - only this error pays for it
 
@@ -144,11 +145,12 @@ class Link:
         if self._password:
             self._ask(connection, ("AUTH", *login_arguments(self._password)))
         if len(self._addresses) > 1:
-            self._ask(connection, ("KV.CLUSTER",))  # It is a node, and has room for a connection.
+            # Check that the server is a Quorate node, and has room for this connection.
+            self._ask(connection, ("KV.CLUSTER",))
         return connection
 
     def document(self, *arguments: bytes | str | int, write: bool = False) -> Any:
-        """The reply to a command that answers with a JSON document; errors as of `command`."""
+        """Send one command, and decode its JSON reply. Raises the same errors as `command`."""
         return json.loads(self.command(*arguments, write=write))
 
     def close(self) -> None:
@@ -164,7 +166,7 @@ class Link:
 
 
 def reply_error(text: str) -> QuorateError:
-    """The error behind a RESP error reply, whose first word says its kind."""
+    """Convert a RESP error reply to the exception that its first word stands for."""
     if text.startswith("NOAUTH "):
         return PasswordRefused("this cluster needs a password; give it with --password or QUORATE_PASSWORD")
     if text.startswith("WRONGPASS "):

@@ -20,7 +20,7 @@ _BYTES_MAX: Final = 16 * 1024
 
 
 def advice(address: str) -> str:
-    """What to do if the client port `address` refuses connections."""
+    """Return advice for a user whose connection to the client port `address` was refused."""
     host = parse_address(address)[0]
     port = parse_address(http_default(address))[1]
     health_address = join_address(LOOPBACK if is_this_machine(host) else host, port)
@@ -36,7 +36,7 @@ def advice(address: str) -> str:
 
 
 def _readiness(address: str) -> str | None:
-    """Why the node whose HTTP port is `address` is not ready; empty if it is; None if no node answers there."""
+    """Return why the node with the HTTP port `address` is not ready: empty if it is ready, None if no node answers."""
     try:
         document = json.loads(http_get(address, "/readyz", _TIMEOUT_S, _BYTES_MAX))
     except ValueError:

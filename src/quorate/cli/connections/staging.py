@@ -1,4 +1,4 @@
-"""Stages a bucket generation for `bucket load` and `restore --replace`, and swaps it in."""
+"""Replaces all keys of a bucket in one step, for `bucket load` and `restore --replace`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
 
 _COMMIT_PATIENCE_MS: Final = 300_000
-"""Other regions may still be receiving the load."""
+"""How long to retry the swap. It can take minutes, because other regions may still be receiving the data."""
 
 force_option = click.option(
     "--force",
@@ -23,7 +23,7 @@ force_option = click.option(
 
 @contextmanager
 def replacing(bucket: bytes, node: str, password: str | None, force: bool = False) -> Iterator[int]:
-    """Yield the id of an empty bucket generation. It becomes live if the block succeeds, and is dropped otherwise.
+    """Yield the id of a new, empty epoch of `bucket`. It becomes live if the block succeeds, and is dropped otherwise.
 
     An empty `bucket` stands for all buckets.
     """
@@ -36,7 +36,7 @@ def replacing(bucket: bytes, node: str, password: str | None, force: bool = Fals
     try:
         yield staged
     except BaseException:
-        with suppress(QuorateError):  # The next load drops it otherwise.
+        with suppress(QuorateError):  # If this cleanup fails, the next load drops the staged epoch.
             step("CANCEL", staged)
         raise
     warn_of_unreached(step("COMMIT", staged, patience_ms=_COMMIT_PATIENCE_MS))

@@ -18,14 +18,14 @@ from quorate.base.errors import CallerError, Unavailable
 from quorate.cli.common.paths import LocalPath
 
 if TYPE_CHECKING:
-    from ssl import SSLContext  # Loading it takes as long as a get.
+    from ssl import SSLContext  # Importing `ssl` would double the time of `quorate get`.
 
 F = TypeVar("F", bound=Callable[..., Any])
 _options: dict[str, Any] = {}
 
 
 def tls_options(function: F) -> F:
-    """The options, which the command itself does not see."""
+    """Add the TLS options to a command. Their values are stored in this module, and not passed to the command."""
     file = LocalPath(exists=True, dir_okay=False)
 
     def keep(_context: click.Context, parameter: click.Parameter, value: Any) -> None:
@@ -46,7 +46,7 @@ def tls_options(function: F) -> F:
 
 
 def tls_context() -> SSLContext | None:
-    """The context for the options; None without TLS. Raises `CallerError` if a file cannot be used."""
+    """Return the TLS context for the options, or None without TLS. Raises `CallerError` if a file cannot be used."""
     authority, certificate = _options.get("ca"), _options.get("certificate")
     return client_context(authority, certificate) if _options.get("tls") or authority or certificate else None
 
@@ -55,7 +55,8 @@ def tls_context() -> SSLContext | None:
 def client_context(
     authority: Path | None, certificate: Path | None, key: Path | None = None, option: str = "--"
 ) -> SSLContext:
-    """Raises `CallerError` if a file cannot be used. `option` is how the names of the files' options begin."""
+    """Build a TLS context from files. Raises `CallerError` if one is unusable, naming its option with the prefix
+    `option`."""
     import ssl  # noqa: PLC0415 - see above
 
     try:

@@ -29,9 +29,9 @@ from quorate.dynamo.ring.buckets import ALL_REGIONS, EACH, FOLLOW, BucketSetting
 from quorate.node.membership.plans.succession import UNDER_WAY
 
 PLANS_MAX = 20
-"""How many changes by others a command waits for."""
+"""The most changes by other operators that this command waits for before it gives up."""
 CONFIRMATION_S = 10.0
-"""How long members have to confirm `conflicts=none` after the end of its plan."""
+"""How long the command waits for all members to adopt `conflicts=none` after the change has ended."""
 STAGED = ("n", "r", "w", "regions", "conflicts")
 _PROPERTIES = BucketSettings.__struct_fields__
 NOTES = {
@@ -169,7 +169,7 @@ def set_command(
 
 
 def _wait_for_every_member(link: ClusterLink, version: int) -> None:
-    """A plan can end before a member has heard of it, and that member would run a MULTI without isolation."""
+    """Wait until every member uses ring `version`. A member with an older ring would run MULTI without isolation."""
     ends_at = time.monotonic() + CONFIRMATION_S
 
     def lagging(status: dict[str, Any]) -> list[str]:
@@ -182,7 +182,8 @@ def _wait_for_every_member(link: ClusterLink, version: int) -> None:
 
 
 def _confirm_dropping_siblings(link: ClusterLink, bucket: str | None, properties: tuple[str, ...]) -> None:
-    """Ask if `properties` take a bucket that may hold data out of `conflicts=siblings`. Raises `Exit` on a no."""
+    """Ask for confirmation if `properties` would drop the siblings of a bucket that may hold data. Raises `Exit` on a
+    no."""
     wanted = dict(text.split("=", 1) for text in properties).get("conflicts")
     if wanted == FOLLOW and bucket is not None:
         wanted = link.ask("KV.DEFAULTS")["conflicts"]
@@ -198,14 +199,14 @@ def _confirm_dropping_siblings(link: ClusterLink, bucket: str | None, properties
 
 
 def _about(bucket: str | None, defaults: bool) -> list[bytes | str]:
-    """The command that shows what is asked about."""
+    """Return the request that reads the properties of `bucket`, or the defaults."""
     if defaults == (bucket is not None):
         raise click.UsageError("name a bucket, or give --defaults")
     return ["KV.DEFAULTS"] if bucket is None else ["KV.BUCKET", bucket_bytes(bucket)]
 
 
 def changed(link: ClusterLink, command: list[bytes | str], patient: bool) -> dict[str, Any]:
-    """What `command` answers; it waits its turn if another change is under way."""
+    """Send `command` and return its reply. If `patient`, first wait for any other change that is in progress."""
     for _ in range(PLANS_MAX):
         try:
             document: dict[str, Any] = link.ask(*command, write=True)
@@ -237,7 +238,7 @@ def _print(document: dict[str, Any]) -> None:
 
 
 def property_texts(document: Mapping[str, Any]) -> list[str]:
-    """The properties in a document as `bucket set` takes them: ["n=3", "w=each"]."""
+    """Format the properties in `document` as `bucket set` takes them: ["n=3", "w=each"]."""
     found = {name: value for name, value in document.items() if name not in ("bucket", "becomes", "every_region")}
     if document.get("every_region"):
         found["w"] = EACH
@@ -245,5 +246,5 @@ def property_texts(document: Mapping[str, Any]) -> list[str]:
 
 
 def shown_value(value: Any) -> str:
-    """A property's value as `bucket set` takes it."""
+    """Format a property's value as `bucket set` takes it."""
     return str(value).lower() if isinstance(value, bool) else str(value)

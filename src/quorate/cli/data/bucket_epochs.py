@@ -1,4 +1,4 @@
-"""`bucket delete`, `rollback` and `prune`: each is one decision of the cluster, whatever the bucket holds."""
+"""`bucket delete`, `rollback` and `prune`. Each is one change of the ring, whatever the size of the bucket."""
 
 from __future__ import annotations
 

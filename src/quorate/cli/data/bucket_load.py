@@ -1,4 +1,4 @@
-"""`bucket load`: import files into a staged bucket generation, read every row back, and swap it in."""
+"""`bucket load`: import files into a staged epoch of a bucket, read every row back, and make that epoch live."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def _print(document: dict[str, Any]) -> None:
 
 
 class _Opener:
-    """Each file is read twice: to store it, and to verify it. So the copy of a pipe stays open."""
+    """Opens each file twice, to store it and to verify it. A pipe is copied to a temporary file, which stays open."""
 
     def __init__(self, table: TableTarget | None, key_field: str | None, layout: Layout, pipes: ExitStack) -> None:
         self._table = table
@@ -115,7 +115,7 @@ class _Opener:
 
     @contextmanager
     def rows(self, file: Path) -> Iterator[tuple[Rows, int]]:
-        """The rows, and their size in bytes."""
+        """Yield a reader for the rows of `file`, and the file's size in bytes."""
         with ExitStack() as stack:
             try:
                 if file != STDIN and file.is_file():
@@ -152,7 +152,7 @@ class _Loader:
         self._rows = open_file
 
     async def store(self, file: Path) -> int:
-        """Returns the number of rows. Raises `CallerError` at the first batch with one that cannot be stored."""
+        """Store the rows of `file`, and return their number. Raises `CallerError` if any row cannot be stored."""
         with (
             self._rows(file) as (rows, size),
             tempfile.TemporaryDirectory() as folder,
@@ -172,7 +172,7 @@ class _Loader:
             return journal.progress.imported
 
     async def verify(self, files: tuple[Path, ...]) -> None:
-        """Raise `CallerError` unless each key holds its last row."""
+        """Raise `CallerError` unless each key holds the value of its last row in `files`."""
         differing: dict[bytes, str] = {}
         for file in files:
             with self._rows(file) as (rows, size), progress_bar(size) as bar:

@@ -1,8 +1,8 @@
-"""Writes and checks the plain rows of `bucket load` in blocks (`node.restore.loaded_rows`).
+"""Writes and verifies the plain rows of `bucket load` in blocks of many rows, which is faster than single puts.
 
-The other rows are put one by one: collections, siblings and large values. A block does not replace such a put, so later
-rows of those keys are put as well. If the cluster refuses a block, or a replica misses one, all remaining rows are put:
-a put leaves a hint for a replica that is away, and its refusal names the row.
+Collections, siblings and large values are put one by one. A block cannot replace such a put, so later rows of those
+keys are put as well. If the cluster refuses a block or a replica misses one, all remaining rows are put: a put leaves a
+hint for an unreachable replica, and its error names the row.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ BLOCKS_AT_ONCE: Final = 8
 
 
 class LoadBlocks:
-    """Of one load."""
+    """Sends the blocks of one `bucket load`."""
 
     def __init__(self, access: ClusterAccess, bucket: bytes, staged: int, patience: Patience) -> None:
         self._calls = access.calls
@@ -48,7 +48,7 @@ class LoadBlocks:
         self._stores = self._checks = True
 
     async def store(self, batch: list[Row | Rejected]) -> list[Row | Rejected]:
-        """Store what fits into blocks, and return the rest of `batch`. Raises `QuorateError`."""
+        """Store the plain rows of `batch` in blocks, and return the other rows. Raises `QuorateError`."""
         if not self._stores:
             return batch
         rows, now_ms = [row for row in batch if isinstance(row, Row)], time.time() * 1000
@@ -61,7 +61,7 @@ class LoadBlocks:
         return [row for row in batch if isinstance(row, Rejected) or row.key not in last]
 
     async def unconfirmed(self, rows: list[Row]) -> list[Row]:
-        """Read the rows back in blocks, and return those that need a closer look. Raises `QuorateError`."""
+        """Read `rows` back in blocks, and return those that must be checked one by one. Raises `QuorateError`."""
         now_ms = time.time() * 1000
         plain = [row for row in rows if self._checks and _is_plain(row, now_ms)]
         found = await asyncio.gather(*map(self._confirmed, self._blocks(plain)))
@@ -69,11 +69,11 @@ class LoadBlocks:
         return [row for row in rows if row.line not in confirmed]
 
     async def _store_block(self, block: list[Row]) -> bool:
-        """True if all replicas have it."""
+        """Send one block of rows, and return True if all replicas have stored it."""
         packed = msgspec.msgpack.encode(
             [(row.key, one.data, one.content_type.encode(), one.expires_ms) for row in block for one in row.values]
         )
-        # Each attempt has its own number, because its records have their own time.
+        # Each attempt gets a new request number, because the node gives its records new timestamps.
         reply = await self._call(b"ROWS", block, lambda: [self._load, b"%d" % next(self._requests), packed])
         return reply is not None and not reply.get("missed")
 
@@ -87,7 +87,7 @@ class LoadBlocks:
         return [row for place, row in enumerate(block) if place not in differing]
 
     async def _call(self, action: bytes, block: list[Row], arguments: Callable[[], list[bytes]]) -> Any:
-        """The reply of a replica of the first key; None: it was refused."""
+        """Send `block` to a replica of its first key. Return the reply, or None if the node refused the block."""
 
         async def attempt() -> Any:
             payload = encode(b"KV.RESTORE", action, self._bucket, self._staged, *arguments())
@@ -104,7 +104,7 @@ class LoadBlocks:
         return slot_of_name(canonical_name(self._bucket, row.key))
 
     def _blocks(self, rows: Sequence[Row]) -> Iterator[list[Row]]:
-        """Neighbouring slots share their replicas, so the rows are sorted by slot."""
+        """Split `rows` into blocks, sorted by slot, because neighbouring slots have the same replicas."""
         block: list[Row] = []
         size_bytes = 0
         for row in sorted(rows, key=self._slot):

@@ -1,7 +1,7 @@
-"""put, get, delete, keys: one value at a time, from a shell.
+"""`put`, `get`, `delete` and `keys`: work with single values from a shell.
 
-Outputs are made for pipes: `get` writes the value and nothing else to stdout, `put` and `delete` write the context
-and nothing else; what is only of interest to people goes to stderr.
+Stdout is made for pipes: `get` writes only the value, and `put` and `delete` write only the context. Messages for
+people go to stderr.
 """
 
 from __future__ import annotations
@@ -230,7 +230,7 @@ def keys_command(
 
 
 def _listing(bucket: bytes, prefix: str, start: str, stop: str, reverse: bool) -> list[bytes | str | int]:
-    """The command that lists these keys."""
+    """Build the request that lists the keys with `prefix`, or those in the range from `start` to `stop`."""
     begin, first, last = [text.encode("utf-8", "surrogateescape") for text in (prefix, start, stop)]
     arguments: list[bytes | str | int] = ["KV.KEYS", bucket]
     if first or last or reverse:
@@ -244,8 +244,9 @@ def _listing(bucket: bytes, prefix: str, start: str, stop: str, reverse: bool) -
 
 
 def _get(link: Link, name: bytes, r: int | None, timeout_ms: int | None) -> tuple[str, list[list[Any]]]:
-    """(context, rows as `sibling_fields` takes them)."""
-    arguments: list[bytes | str | int] = ["KV.GET", name, "LIFETIMES"]  # Its rows are the same on every node.
+    """Read a key, and return its context and one row for each sibling, as `sibling_fields` takes them."""
+    # With this option, every node returns rows of the same shape, whatever its `kv_get_elements` setting.
+    arguments: list[bytes | str | int] = ["KV.GET", name, "LIFETIMES"]
     _add(arguments, "R", r)
     _add(arguments, "TIMEOUT", timeout_ms)
     context, rows, *_ = link.command(*arguments)
@@ -262,7 +263,7 @@ def _name(bucket: str, key: str) -> bytes:
 
 
 def _read(source: IO[bytes]) -> bytes:
-    """The value in a file; reads no more than a node could take."""
+    """Read a value from `source`, but not much more than the largest value that a node accepts."""
     body = source.read(COMMAND_BYTES_MAX + 1)
     if len(body) > COMMAND_BYTES_MAX:
         raise CallerError(f"the value is larger than any node takes ({COMMAND_BYTES_MAX} bytes)")

@@ -134,7 +134,7 @@ def import_command(bucket: str, file: Path | None, as_json: bool, **options: Any
 
 
 def open_any_rows(file: Path, source: BinaryIO, key_field: str | None, layout: Layout) -> Rows:
-    """A reader for `source`, in whichever format it is, for a bucket that is no table. Raises `CallerError`."""
+    """Detect the format of `source`, and return a reader of its rows for an ordinary bucket. Raises `CallerError`."""
     return dynamodb_rows.open_items(source, key_field) or open_rows(file, source, key_field, layout)
 
 
@@ -187,14 +187,15 @@ def _import_rows(
 
 
 def _beside(file: Path) -> Path:
-    """The path after which the journal and the report are named. A pipe has no folder for them."""
+    """Return the path from which the names of the journal and the report are derived, also if `file` is a pipe."""
     if file == STDIN or names_descriptor(file) or not (file.is_file() or file.is_dir()):
         return Path("stdin")
     return file.resolve() if file.is_dir() else file
 
 
 async def _announce_ttl(access: ClusterAccess, bucket: bytes, file: Path) -> None:
-    with contextlib.suppress(CallerError, Unavailable):  # The import itself reports these.
+    # Ignore errors here: the import itself will meet and report them.
+    with contextlib.suppress(CallerError, Unavailable):
         if ttl := (await access.bucket(bucket).properties())["ttl"]:
             click.echo(
                 f"{file} has no lifetimes, so its values get the bucket's ttl of {ttl} s. To keep them forever, import "
@@ -277,7 +278,7 @@ async def _export(
     concurrency: int,
     patience: Patience,
 ) -> int:
-    """How many keys were written."""
+    """Export the bucket, and return the number of keys that were written."""
     terminal, escapes = sys.stderr.isatty() and not sys.stdout.isatty(), out.isatty()
 
     def on_page(done: int) -> None:

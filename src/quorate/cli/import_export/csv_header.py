@@ -1,6 +1,6 @@
-"""Find the header of a CSV file, and its delimiter: the header is the row that names the key column.
+"""Finds the header and delimiter of a CSV file. The header is the row that names the key column.
 
-Rejected: `csv.Sniffer`. It guesses from the data, and a wrong guess would store wrong values.
+`csv.Sniffer` is not used, because it guesses from the data, and a wrong guess would store wrong values.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _SEP_LINE = re.compile(rb'"?sep=([^\r\n"\x80-\xff])"?[,;\t]*\s*', re.IGNORECASE)
 
 
 class Layout(NamedTuple):
-    """What the user has specified about a file. The rest is detected."""
+    """The details of a file's format that the user has specified. All others are detected."""
 
     encoding: str | None = None
     delimiter: str | None = None
@@ -32,17 +32,17 @@ class Header(NamedTuple):
     columns: list[str]
     delimiter: str
     line: int
-    """Number of its last line."""
+    """The number of the header's last line in the file."""
     size: int
-    """Bytes from the start of the file to the first row."""
+    """The offset of the first row of data, in bytes."""
     spaced: bool = False
     """True if spaces after a delimiter are not part of the field."""
     padded: tuple[int, ...] = ()
-    """The columns whose names end with spaces. Those after their values are not part of the field either."""
+    """The columns whose names are padded with trailing spaces. Their values are trimmed too."""
 
 
 def find_header(head: bytes, key_field: str, layout: Layout) -> Header:
-    """The header in `head`, the beginning of a file. Raises `CallerError` unless there is exactly one."""
+    """Find the header in `head`, the beginning of a file. Raises `CallerError` unless there is exactly one."""
     lines = head.splitlines(keepends=True)
     declared = _SEP_LINE.fullmatch(lines[0]) if lines else None
     delimiters = layout.delimiter or (declared[1].decode() if declared else DELIMITERS)
@@ -69,7 +69,7 @@ def find_header(head: bytes, key_field: str, layout: Layout) -> Header:
 
 
 def _rows(lines: list[bytes], skipped: int, delimiter: str) -> Iterator[Header]:
-    """Each row that is not empty, as if it were the header."""
+    """Yield each non-empty row of `lines` as a candidate for the header."""
     texts = (line.decode("utf-8", "replace") for line in lines[skipped:])
     reader = csv.reader(texts, delimiter=delimiter)
     try:
@@ -82,7 +82,7 @@ def _rows(lines: list[bytes], skipped: int, delimiter: str) -> Iterator[Header]:
 
 
 def _header_among(rows: list[Header], key_field: str) -> Header | None:
-    """A title has fewer cells than the header. Otherwise a row of data could pass for the header."""
+    """Return the row that names the key column. Rows before it must be shorter, as titles are, or it may be data."""
     widest = 0
     for row in rows:
         width = sum(bool(name.strip()) for name in row.columns)
@@ -102,7 +102,7 @@ def _loose(name: str) -> str:
 
 
 def _finished(header: Header, key_field: str, layout: Layout) -> Header:
-    """Trim the names, and spell that of the key column as the user did."""
+    """Trim the column names, and spell the key column's name as the user did."""
     names = list(header.columns)
     if layout.trim and key_field == key_field.strip():
         padded = tuple(index for index, name in enumerate(names) if name.strip() and name.endswith(" "))

@@ -24,7 +24,7 @@ from quorate.base.limits import MIB
 SUMMARY: Final = "manifest-summary.json"
 FILES: Final = "manifest-files.json"
 _DEPTH_MAX: Final = 4
-"""How far below the given folder an export is looked for."""
+"""How many levels of subfolders are searched for an export."""
 _AGAIN: Final = "Download the whole export again, such as with `aws s3 sync`"
 
 
@@ -41,7 +41,7 @@ class _DataFile(msgspec.Struct, rename="camel"):
 
 
 def is_export(path: Path) -> bool:
-    """True if `path` can only stand for a whole export: it is a folder, or a manifest."""
+    """True if `path` is a folder or a manifest, and so can only mean a whole DynamoDB export."""
     return path.is_dir() or path.name in (SUMMARY, FILES)
 
 
@@ -101,7 +101,7 @@ def _existing(path: Path) -> Path:
 
 
 def _copy(path: Path, listed: _DataFile, out: BinaryIO) -> int:
-    """Returns the number of items."""
+    """Check one data file against the manifest, append its items to `out`, and return their number."""
     count, last = 0, b"\n"
     with _existing(path).open("rb") as file:
         digest = hashlib.file_digest(file, lambda: hashlib.md5(usedforsecurity=False)).digest()

@@ -35,7 +35,7 @@ def begins_with_item(file: BinaryIO) -> bool:
 
 
 def open_items(file: BinaryIO, key_field: str | None) -> Rows | None:
-    """A reader for `file`. None: its first line is no item. Raises `CallerError`."""
+    """Return a reader for `file`, or None if its first line is not a DynamoDB item. Raises `CallerError`."""
     if not begins_with_item(file):
         return None
     if key_field is None:
@@ -54,7 +54,7 @@ def _item_on(line: bytes) -> Item:
 
 
 class PlainRows(LineRows):
-    """Sets become arrays, and binaries stay in Base64."""
+    """Reads DynamoDB items as plain JSON. Sets become arrays, and binary values stay in Base64."""
 
     def __init__(self, file: BinaryIO, key_field: str) -> None:
         super().__init__(file)

@@ -1,4 +1,4 @@
-"""Where an export goes: a file that appears when it is complete, or a stream."""
+"""Opens the destination of an export: a stream, or a file that appears only when it is complete."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def is_stream(path: Path | None) -> bool:
 
 @contextlib.contextmanager
 def written(path: Path | None) -> Iterator[BinaryIO]:
-    """The stream, or a file that takes its name once it is whole. Only its owner can read it. Raises `CallerError`."""
+    """Yield a stream, or a private temporary file that is renamed to `path` at the end. Raises `CallerError`."""
     try:
         if path is None:
             yield sys.stdout.buffer
@@ -45,7 +45,8 @@ def _replacing(path: Path) -> Iterator[BinaryIO]:
         with partial.open("wb") as file:
             yield file
             file.flush()
-            sync_file(file.fileno())  # Otherwise a power cut could lose both this export and the one before.
+            # Sync before the rename, or a power cut could lose both this export and the previous one.
+            sync_file(file.fileno())
         partial.replace(path)
     finally:
         partial.unlink(missing_ok=True)
@@ -53,14 +54,14 @@ def _replacing(path: Path) -> Iterator[BinaryIO]:
 
 @contextlib.contextmanager
 def spooled(write: Callable[[bytes], None]) -> Iterator[BinaryIO]:
-    """A temporary file, whose lines go to `write` once it is complete."""
+    """Yield a temporary file, and pass its lines to `write` once the block has succeeded."""
     with contextlib.ExitStack() as stack:
         try:
             file = stack.enter_context(tempfile.TemporaryFile())
             yield file
             file.seek(0)
         except OSError as error:
-            with contextlib.suppress(OSError):  # It would try again to write what is buffered.
+            with contextlib.suppress(OSError):  # Closing the file retries the buffered write, which may fail again.
                 stack.close()
             raise CallerError(
                 f"cannot write to the temporary folder: {reason(error)}. Set TMPDIR, or name a FILE"

@@ -36,25 +36,25 @@ _MARKER = b" "
 
 
 class Value(msgspec.Struct, frozen=True, gc=False):
-    """A value to store, or that was stored."""
+    """One value or sibling in an export or import."""
 
     data: bytes
     content_type: str
     expires_ms: int | None = None
-    """Unix milliseconds; 0: never; None: the bucket's `ttl` applies."""
+    """When the value expires, in Unix milliseconds. 0 means never, and None means that the bucket's `ttl` applies."""
     members_before: int = 0
-    """Above 0: it continues a collection, of which earlier lines had this many members."""
+    """If this value continues a collection, the number of members on the earlier lines. Otherwise 0."""
     by_bucket: bool = False
-    """The expiry comes from the bucket's `ttl`, so later writes renew it."""
+    """True if the expiry comes from the bucket's `ttl`, so that later writes renew it."""
 
 
 def read_value(data: bytes, content_type: bytes, expires_ms: int, follows_bucket: int = 0, *_: object) -> Value:
-    """The value in a node's reply."""
+    """Build a `Value` from the fields of one sibling in a node's reply."""
     return Value(data, content_type.decode("utf-8", "replace"), expires_ms, 0, bool(expires_ms and follows_bucket))
 
 
 class _Line(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
-    """A line, and each of its siblings, which have no key."""
+    """The JSON fields of an export line. Its siblings have the same fields, without the key."""
 
     key: str | None = None
     key_base64: bytes | None = None
@@ -76,7 +76,7 @@ _decode = msgspec.json.Decoder(_Line).decode
 
 
 def write_line(key: bytes, values: list[Value]) -> bytes:
-    """The line of a key that holds `values`, with its newline."""
+    """Encode `key` and its `values` as one line of an export, including the newline."""
     fields = [_fields_of(value) for value in values]
     line = fields[0] if len(fields) == 1 else _Line(siblings=fields)
     try:
@@ -87,7 +87,7 @@ def write_line(key: bytes, values: list[Value]) -> bytes:
 
 
 def read_line(line: bytes) -> tuple[bytes, list[Value]]:
-    """The key on a line, and its values. Raises `CallerError` if `write_line` cannot have written it."""
+    """Decode a line of an export into its key and values. Raises `CallerError` if the line is invalid."""
     try:
         found = _decode(line)
         key = found.key.encode() if found.key is not None else found.key_base64
@@ -101,14 +101,15 @@ def read_line(line: bytes) -> tuple[bytes, list[Value]]:
 
 
 def marked(line: bytes, names_format: bool = False) -> bytes:
-    """A line of `write_line` with the marker of its format."""
+    """Add the format marker to a line from `write_line`: a trailing space, and with `names_format` the format's
+    number."""
     if names_format:
         line = b'%b,"export_format":%d}\n' % (line[:-2], EXPORT_FORMAT)
     return line[:-1] + _MARKER + b"\n"
 
 
 def shows_lifetimes(line: bytes) -> bool:
-    """True if `line` cannot be of format 1, so that its export has all lifetimes."""
+    """True if `line` proves that its export has format 2 or later, and therefore includes all expiry times."""
     try:
         found = _decode(line)
         return line.rstrip(b"\r\n").endswith(_MARKER) or any(map(_is_after_format_1, found.siblings or [found]))
@@ -117,7 +118,8 @@ def shows_lifetimes(line: bytes) -> bool:
 
 
 def _is_after_format_1(line: _Line) -> bool:
-    """Format 1 always named a content type, wrote each value once, and removed the spaces from JSON."""
+    """True if `line` has something that format 1 never wrote: no content type, two forms of a value, or spaces in
+    JSON."""
     value = bytes(line.value)
     if line.expires is not None or line.content_type == "":
         return True
@@ -145,7 +147,8 @@ def _fields_of(value: Value) -> _Line:
         if value.content_type != JSON_TYPE:
             line.value = msgspec.Raw(msgspec.json.encode(text))
             return line
-        whole = bytes(msgspec.json.decode(data, type=msgspec.Raw))  # Checks the form only: any number is good.
+        # Decoding as `Raw` checks only the syntax, so numbers of any size pass.
+        whole = bytes(msgspec.json.decode(data, type=msgspec.Raw))
         if whole == data and b"\n" not in data and b"\r" not in data:
             line.value = msgspec.Raw(data)
             return line

@@ -22,7 +22,7 @@ from quorate.node.pages.members import TOO_LARGE_FOR_ONE_VALUE
 CONCURRENCY_DEFAULT = 64
 
 ReadPart = Callable[[bytes, bytes], Awaitable[list[Any]]]
-"""The reply to KV.GETPART for a key and a cursor."""
+"""A function that takes a key and a cursor, and returns the reply to KV.GETPART."""
 
 
 def can_split_transactions(properties: dict[str, Any]) -> bool:
@@ -32,9 +32,9 @@ def can_split_transactions(properties: dict[str, Any]) -> bool:
 
 
 async def lines_in_parts(key: bytes, read: Callable[[bytes], Awaitable[list[Any]]]) -> AsyncIterator[bytes]:
-    """The lines of a collection that is too large for one. `read(cursor)` gives a part, as KV.GETPART does.
+    """Yield the lines of a collection that is too large for one line. `read(cursor)` returns a part, like KV.GETPART.
 
-    All lines get the lifetime of the first. Otherwise an import could find that only some have expired.
+    All lines get the expiry of the first. Otherwise an import could find that only some of them have expired.
     """
     cursor, members, first = b"", 0, None
     while part := await read(cursor):
@@ -47,14 +47,14 @@ async def lines_in_parts(key: bytes, read: Callable[[bytes], Awaitable[list[Any]
 
 
 class Stored(NamedTuple):
-    """What a key holds."""
+    """The result of reading one key for an export."""
 
     context: bytes
     values: list[Value]
 
 
 class Source(Protocol):
-    """A bucket to read."""
+    """The bucket that an export reads."""
 
     async def keys_page(self, prefix: str, limit: int, cursor: str) -> tuple[list[str], str]: ...
 
@@ -62,7 +62,10 @@ class Source(Protocol):
 
 
 class Exporter:
-    """Reads all of `source`, with at most `concurrency` values in memory. `on_page(keys so far)` follows each page."""
+    """Exports all keys of `source`, with at most `concurrency` values in memory.
+
+    After each page of keys, it calls `on_page` with the number of keys so far.
+    """
 
     def __init__(
         self,
@@ -73,7 +76,7 @@ class Exporter:
         read_part: ReadPart | None = None,
     ) -> None:
         self.keys = 0
-        """How many were exported so far."""
+        """The number of keys exported so far."""
         self._read_part = read_part
         self._source = source
         self._patience = patience
@@ -81,7 +84,8 @@ class Exporter:
         self._on_page = on_page
 
     async def lines(self) -> AsyncIterator[bytes]:
-        """The lines, each with its newline. Raises `Unavailable` if the cluster stays unavailable."""
+        """Yield the lines of the export, each with its newline. Raises `Unavailable` if the cluster stays
+        unavailable."""
         reading: deque[tuple[str, asyncio.Task[bytes | None]]] = deque()
         try:
             async for key in self._keys():
@@ -120,7 +124,7 @@ class Exporter:
                 return
 
     async def _line(self, key: str) -> bytes | None:
-        """None: the key has to be read in parts."""
+        """Return the export line of `key`, or None if its collection is so large that it must be read in parts."""
         try:
             got = await self._patience.call(partial(self._source.get, key))
         except CallerError as error:
@@ -128,5 +132,5 @@ class Exporter:
                 raise
             return None
         if not got.values:
-            return b""  # Deleted since it was listed.
+            return b""  # The key was deleted after it was listed.
         return write_line(key.encode("utf-8", "surrogateescape"), got.values)

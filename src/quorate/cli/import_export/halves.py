@@ -14,13 +14,14 @@ _HYPERLOGLOG = "application/vnd.quorate.hyperloglog+json"
 
 
 def halves(value: Value) -> tuple[Value, Value] | None:
-    """Two parts that together are the typed value `value`. None: it has only one member, or is not valid."""
+    """Split the collection in `value` into two parts. Return None if it has only one member, or is invalid."""
     if value.content_type == _HYPERLOGLOG:
         return None
     try:
         document = json.loads(value.data)
         divided = _of_stream(document) if value.content_type == _STREAM else _of_members(document)
-    except (ValueError, RecursionError, LookupError, TypeError, AttributeError):  # The node names what is wrong.
+    # Leave an invalid value whole, so that the node reports what is wrong with it.
+    except (ValueError, RecursionError, LookupError, TypeError, AttributeError):
         return None
     if divided is None:
         return None
@@ -32,7 +33,7 @@ def halves(value: Value) -> tuple[Value, Value] | None:
 
 
 def _of_members(document: list[Any] | dict[str, Any]) -> tuple[Any, Any, int] | None:
-    """(first half, second half, number of members in the first)"""
+    """Split a collection's members. Return both halves, and the number of members in the first."""
     middle = len(document) // 2
     if not middle:
         return None
@@ -43,7 +44,7 @@ def _of_members(document: list[Any] | dict[str, Any]) -> tuple[Any, Any, int] | 
 
 
 def _of_stream(document: Any) -> tuple[Any, Any, int] | None:
-    """Both halves have the stream's head. The groups come after the entries."""
+    """Split a stream. Both halves repeat the stream's header, and the consumer groups follow all entries."""
     entries, groups = document["entries"], document.get("groups", [])
     if len(entries) + bool(groups) > 1:
         middle = max(1, len(entries) // 2)
@@ -55,11 +56,12 @@ def _of_stream(document: Any) -> tuple[Any, Any, int] | None:
     divided = _of_group(groups[0]) if len(groups) == 1 else _of_members(groups)
     if divided is None:
         return None
-    return {**document, "groups": divided[0]}, {**document, "groups": divided[1]}, 1  # The head counts as a member.
+    # The first half has no entries, but the stream's header counts as one member.
+    return {**document, "groups": divided[0]}, {**document, "groups": divided[1]}, 1
 
 
 def _of_group(group: dict[str, Any]) -> tuple[Any, Any, int] | None:
-    """Divides the pending entries. The second half repeats only the consumers that its entries need."""
+    """Split a consumer group's pending entries. The second half repeats only the consumers that its entries need."""
     divided = _of_members(group["pending"])
     if divided is None:
         return None
@@ -70,5 +72,5 @@ def _of_group(group: dict[str, Any]) -> tuple[Any, Any, int] | None:
 
 
 def _encoded(document: Any) -> bytes:
-    """Bytes that are not UTF-8 are lone surrogates here, and `backslashreplace` writes those as JSON does."""
+    """Encode `document` as JSON. Bytes that are not UTF-8 are lone surrogates in it, and are written as escapes."""
     return json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode("utf-8", "backslashreplace")

@@ -1,18 +1,14 @@
-"""The import of a file, in batches: all rows of a batch are stored, and then its end is a position to resume from.
+"""Imports a file in batches. When all rows of a batch are stored, its end becomes the position to resume from.
 
-A row replaces what its key holds. Of several rows with one key, the last one counts: a batch sends only
-that one, and the others only if the cluster refuses it. Siblings are put one after the other, each beside the others
-and with a later time, whichever node coordinates it and whatever its clock says. Each put has an operation id that is
-made of the import's name and its place in the file, so a row that is sent again (after an unknown outcome, or by a
-resumed import) is the same write, and does not replace what clients have written since. If the cluster cannot tell
-whether such a row was stored, its key stays as it is, and the row is reported as rejected.
-
-Every run gives the values of a key the same lifetimes (`lifetimes`). Once the bucket's `ttl` has ended a key, its
-remaining siblings are left out. A later part of a collection has the context of the first, and the node decides whether
-it continues the key (`data.typed_parts`). After a rejected part, all later ones are rejected, also in later batches.
-
-Rejected: a window of rows that moves with the oldest unfinished one. Requests would never pause between two batches,
-which costs a hundredth of the time, and the position would need a list of all that is done beyond it.
+- A row replaces what its key holds. Of several rows with one key, the last one that the cluster accepts wins.
+- Siblings are put in order, each with a later timestamp than the one before.
+- Each put's operation id is derived from the import and the row's position. So a row that is sent again is a retry, and
+  does not replace what clients have written since. If the cluster cannot tell whether such a row was stored, its key
+  stays unchanged, and the row is reported as rejected.
+- Every run gives a key's values the same expiry times. Once the bucket's `ttl` has expired a key, its remaining
+  siblings are skipped.
+- Later parts of a collection carry the context of its first part, and the node checks that they continue it. After one
+  part is rejected, all later parts are too.
 """
 
 from __future__ import annotations
@@ -43,7 +39,7 @@ from quorate.node.retries.operations import FORGOTTEN
 CONCURRENCY_DEFAULT = 64
 CONCURRENCY_MAX = 1024
 BATCH_ROWS_PER_REQUEST = 32
-"""Rows of a batch for each request in flight. A resumed import repeats at most one batch."""
+"""A batch has this many rows for each concurrent request. A resumed import repeats at most one batch."""
 BATCH_BYTES_MAX = 32 * MIB
 IN_DOUBT = (
     "this row may have been stored before an interruption, and clients may have changed its key since; the key was "
@@ -54,7 +50,7 @@ _TOO_LARGE = "a value has at most"
 _COLLECTION_TYPES = "application/vnd.quorate."
 
 InBulk = Callable[[list[Row | Rejected]], Awaitable[list[Row | Rejected]]]
-"""Stores some rows of a batch in another way, and returns the others."""
+"""A function that stores some rows of a batch by a faster method, and returns the remaining rows."""
 
 
 class _InDoubt(Exception):
@@ -62,23 +58,23 @@ class _InDoubt(Exception):
 
 
 class Sink(Protocol):
-    """Where rows go."""
+    """The bucket that an import writes to."""
 
     async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
-        """Replace what `context` covers, or with None all that `key` holds; gives the new context. Repeating it with
-        the same `operation` is the same write. `age_ms`: how long ago it was first sent, or 0 if it was not.
+        """Store `value`, and return the new context. It replaces what `context` covers, or everything if that is None.
 
-        A later part of a collection adds to the key. Its `context` is that of the first part, or empty.
-        Raises `QuorateError`.
+        A repeat with the same `operation` counts as the same write, and `age_ms` is the time since its first attempt. A
+        later part of a collection is added to the key, and has the first part's context or an empty one. Raises
+        `QuorateError`.
         """
         ...
 
     async def ttl_ms(self) -> int:
-        """The bucket's `ttl`, or 0. Raises `QuorateError`."""
+        """Return the bucket's `ttl` in milliseconds, or 0 if it has none. Raises `QuorateError`."""
         ...
 
     async def exists(self, key: bytes) -> bool:
-        """Raises `QuorateError`."""
+        """True if `key` holds a value. Raises `QuorateError`."""
         ...
 
 
@@ -103,19 +99,19 @@ class Importer:
         self._on_progress = on_progress
         self._in_bulk = in_bulk
         self._sent_line, self._sent_ms = journal.progress.sent_line, journal.progress.sent_ms
-        """What an earlier run may have sent."""
+        """The last line that an interrupted earlier run may have sent, and when it did so."""
         self._may_have_stored = bool(self._sent_line or journal.progress.imported)
         self._ttl_ms: int | None = None
-        """None until a value needs it."""
+        """The bucket's `ttl`, which is fetched when the first value needs it."""
         self._first_parts: dict[bytes, FirstPart] = {}
-        """Of the keys in this batch."""
+        """The first part of each collection in the current batch, by key."""
         self.lacks_ttl = False
-        """True if values had their bucket's `ttl`, and this bucket has none."""
+        """True if exported values followed their bucket's `ttl`, but the target bucket has none."""
 
     async def run(self) -> None:
-        """Import until the end of the file. The journal keeps the position, unless a refusal precedes the first row.
+        """Import all remaining rows, and record the progress in the journal.
 
-        Raises `Unavailable` if the cluster stays unavailable, `CallerError` if a report cannot be written.
+        Raises `Unavailable` if the cluster stays unavailable, and `CallerError` if a report cannot be written.
         """
         progress, rows = self._journal.progress, iter(self._rows)
         self._rows.seek(progress.offset, progress.line)
@@ -140,7 +136,8 @@ class Importer:
             raise
         finally:
             if is_refused and not self._may_have_stored:
-                self._journal.discard()  # It would block the corrected command.
+                # Nothing was imported, and a leftover journal would block the corrected command.
+                self._journal.discard()
             else:
                 self._journal.save()
 
@@ -149,13 +146,14 @@ class Importer:
         begin = self._rows.offset
         for row in islice(rows, self._concurrency * BATCH_ROWS_PER_REQUEST):
             batch.append(row)
-            # Repeated rows share no batch with new ones, because a batch has one `sent_ms`.
+            # Rows that an earlier run may have sent get their own batch, because all rows of a batch share one
+            # `sent_ms`.
             if self._rows.offset - begin > BATCH_BYTES_MAX or self._rows.line == self._sent_line:
                 break
         return batch
 
     async def _with_bucket_ttl(self, batch: list[Row | Rejected]) -> list[Row | Rejected]:
-        """`batch`, without the expiry of those values that get the bucket's `ttl`."""
+        """Return `batch` with new expiry times for the values that follow the bucket's `ttl`."""
         if not any(map(_depends_on_ttl, batch)):
             return batch
         if self._ttl_ms is None:
@@ -167,7 +165,7 @@ class Importer:
         return [replace(row, values=renewed(row.values, *times)) if isinstance(row, Row) else row for row in batch]
 
     async def _store(self, batch: list[Row | Rejected]) -> list[Rejected]:
-        """Store the rows of a batch; gives those that cannot be stored, in the order of the file."""
+        """Store the rows of `batch`, and return the rejected ones in file order."""
         rejected: list[Rejected] = []
         by_key: dict[bytes, list[Row]] = {}
         for row in batch:
@@ -186,7 +184,7 @@ class Importer:
         return sorted(rejected, key=lambda row: row.line)
 
     async def _store_last(self, keys: Iterable[list[Row]], rejected: list[Rejected]) -> None:
-        """Of each key's rows, store the last that the cluster accepts, and the parts that continue it."""
+        """For each key, store the last row that the cluster accepts, and the later parts of its collection."""
         for rows in keys:
             key, parts = rows[0].key, list[Row]()
             first, last_begun = self._first_parts.get(key), None
@@ -202,16 +200,18 @@ class Importer:
                     break
                 rejected += [_rejected(part, _AFTER_REJECTED) for part in parts]
                 parts = []
-            # Without a first part, as in a file that was split, the others continue what the key holds.
+            # If the file was split and lacks the first part, the later parts continue what the key already holds.
             self._first_parts[key] = first or self._begun_by(rows[0])
             for part in parts:
                 if isinstance(await _try(self._put_later_part, part, rejected), Exception):
                     self._first_parts[key] = replace(self._first_parts[key], is_rejected=True)
             if last_begun and last_begun.is_rejected:
-                self._first_parts[key] = last_begun  # The next batch continues that row, and not an earlier one.
+                # The next batch must continue the key's last row, even if an earlier one was stored instead.
+                self._first_parts[key] = last_begun
 
     def _begun_by(self, row: Row, result: str | Exception = "") -> FirstPart:
-        """`result`: the context of its put, or why it was rejected."""
+        """Describe `row` as the first part of a collection. `result` is its put's context, or the error that rejected
+        it."""
         is_rejected, context = (False, result) if isinstance(result, str) else (True, "")
         return FirstPart(row.key, row.values[0].expires_ms, is_rejected, self._journal.progress.sent_ms, context)
 
@@ -230,21 +230,25 @@ class Importer:
     async def _put_part(self, row: Row, first: FirstPart) -> str:
         value = replace(row.values[0], expires_ms=first.expires_ms)
         if first.expires_ms and first.expires_ms <= time.time() * 1000:
-            # Clients may have extended the lifetime of a collection that this import has begun.
+            # Check the key itself, because clients may have extended the TTL of a collection that this import has
+            # begun.
             if first.expires_ms <= first.sent_ms or await self._is_gone(row.key):
                 return ""
             if value.members_before:
-                value = replace(value, expires_ms=None)  # The key keeps the lifetime that it has now.
+                # Send no expiry with this part, so that the key keeps its current one.
+                value = replace(value, expires_ms=None)
         context = first.context if value.members_before else None
         return await self._put_divided(row, value, context)
 
     async def _put_divided(self, row: Row, value: Value, context: str | None) -> str:
-        """Put a collection or a part of one, in halves if it is too large. Gives the context of its first part."""
+        """Put a collection or one of its parts, split into halves if it is too large. Return the first half's
+        context."""
         divided = halves(value) if len(value.data) > VALUE_BYTES_MAX_DEFAULT else None
         if divided is None:
             try:
                 return await self._put_value(row, value, operation_id(self._journal.progress.run, row.line), context)
-            except CallerError as error:  # The cluster may have a lower limit.
+            # The node may refuse the size, because its limit can be lower than the default.
+            except CallerError as error:
                 if _TOO_LARGE not in str(error) or (divided := halves(value)) is None:
                     raise
         after = await self._put_divided(row, divided[0], context)
@@ -270,7 +274,7 @@ class Importer:
         return not await self._patience.call(partial(self._sink.exists, key))
 
     async def _put_value(self, row: Row, value: Value, operation: int, context: str | None) -> str:
-        # The first new part of a collection after an interruption gets the checks of a retry too.
+        # After an interruption, the first new part of a collection is also treated as a retry, to get the same checks.
         sent_ms: float = self._sent_ms if row.line <= self._sent_line + bool(value.members_before) else 0
 
         async def attempt() -> str | None:
@@ -299,7 +303,7 @@ async def _try(put: Callable[[Row], Awaitable[str]], row: Row, rejected: list[Re
     try:
         return await put(row)
     except Forbidden:
-        raise  # It holds for all rows.
+        raise  # This error would apply to every row, so it ends the import.
     except (CallerError, _InDoubt) as error:
         rejected.append(_rejected(row, str(error)))
         return error
@@ -316,12 +320,13 @@ def _rejected(row: Row, reason: str) -> Rejected:
 
 
 def later_than(context: str) -> str:
-    """A context that covers no value. A put with it gets a later time than all that `context` covers."""
+    """Return a context that covers no value, but gives a put a later timestamp than all values that `context`
+    covers."""
     seen = decode_context(context)
     return encode_context(Context({}, seen.time, seen.key_hash))
 
 
 def operation_id(run: str, line: int, index: int = 0) -> int:
-    """The operation id of a value: the same whenever this import sends it. 19 digits, as clients' own ids have."""
+    """Derive a value's 19-digit operation id from its place in the file, so that it is the same after a resume."""
     digest = hashlib.blake2b(f"{run}:{line}:{index}".encode(), digest_size=8).digest()
     return 10**18 + int.from_bytes(digest, "big") % (8 * 10**18)

@@ -26,46 +26,46 @@ _RESTART = "start over with --restart"
 
 
 class FirstPart(msgspec.Struct, frozen=True, gc=False):
-    """What became of a row that later rows may continue."""
+    """The outcome of a row that begins a collection, which later rows may continue."""
 
     key: bytes
     expires_ms: int | None
-    """As it was put (`Value.expires_ms`). It holds for all parts."""
+    """The expiry with which the row was put (see `Value.expires_ms`). It applies to all later parts too."""
     is_rejected: bool = False
     """True if this row or one of its later parts was rejected."""
     sent_ms: int = 0
-    """When its batch was first sent."""
+    """When the row's batch was first sent, in Unix milliseconds."""
     context: str = ""
-    """The reply to its put, with which later parts name what they continue. Empty: not known."""
+    """The context that the row's put returned, which later parts send along. Empty if it is unknown."""
 
 
 class Progress(msgspec.Struct):
-    """What the journal holds."""
+    """The content of the journal: how far an import has come."""
 
     bucket: str
     key_field: str | None
     fingerprint: str
-    """Of the file: another one of the same name has another fingerprint."""
+    """A hash of the imported file, which detects another file of the same name."""
     offset: int
-    """Everything before this byte is done."""
+    """All rows before this byte offset are stored or rejected."""
     line: int
     cluster_id: str = ""
     run: str = ""
-    """Part of the operation ids of all rows."""
+    """The id of this import, from which the operation ids of its rows are derived."""
     imported: int = 0
     rejected: int = 0
     rejects_bytes: int = 0
-    """Length of the report of rejected rows, as of `offset`."""
+    """The length that the report of rejected rows had when the import reached `offset`."""
     sent_line: int = 0
     """Rows up to this line may have been sent."""
     sent_ms: int = 0
-    """When the first of them after `offset` was sent, in Unix milliseconds."""
+    """When the first row after `offset` was sent, in Unix milliseconds."""
     first_part: FirstPart | None = None
-    """Of the last key before `offset`."""
+    """The first part of the last key before `offset`, whose collection the next rows may continue."""
 
 
 class Journal:
-    """The journal in `path`, and the report of rejected rows in `rejects_path`."""
+    """Writes an import's progress to `path`, and its rejected rows to `rejects_path`."""
 
     def __init__(self, path: Path, rejects_path: Path, progress: Progress) -> None:
         self.path = path
@@ -77,10 +77,10 @@ class Journal:
     def open(
         cls, path: Path, rejects_path: Path, wanted: Progress, restart: bool = False, former_fingerprint: str = ""
     ) -> Journal:
-        """The journal of the import that `wanted` describes: a new one, or that of its interrupted first part.
+        """Open the journal of the import that `wanted` describes, or create it if there is none.
 
-        `former_fingerprint`: the file's, as the first release computed it.
-        Raises `CallerError` if `path` belongs to another import.
+        `former_fingerprint` is the file's fingerprint as the first release computed it. Raises `CallerError` if `path`
+        belongs to another import.
         """
         try:
             found = None if restart else read_as(path, Progress, "the import journal", _RESTART)
@@ -91,7 +91,8 @@ class Journal:
             found = wanted
         elif found.fingerprint == former_fingerprint:
             found.fingerprint, found.cluster_id = wanted.fingerprint, found.cluster_id or wanted.cluster_id
-            if found.offset < wanted.offset:  # That release began at 0, also before the header of a CSV file.
+            # Journals of the first release began at offset 0, even if a CSV header came first.
+            if found.offset < wanted.offset:
                 found.offset, found.line = wanted.offset, wanted.line
         for name, what in _IDENTITY.items():
             if getattr(found, name) != getattr(wanted, name):
@@ -102,7 +103,7 @@ class Journal:
         return cls(path, rejects_path, found)
 
     def reject(self, rows: list[Rejected]) -> None:
-        """Report these rows. Raises `CallerError` if the report cannot be written."""
+        """Append `rows` to the report of rejected rows. Raises `CallerError` if it cannot be written."""
         lines = [{"line": row.line, "reason": row.reason, "row": row.excerpt} for row in rows]
         try:
             self.rejects_path.touch(mode=0o600)
@@ -127,7 +128,7 @@ class Journal:
     def discard(self) -> None:
         """Remove the journal of an import that has nothing to resume."""
         self.is_discarded = True
-        with suppress(OSError):  # It must not hide why the import has ended.
+        with suppress(OSError):  # A failure to remove the journal must not hide the error that ended the import.
             self.path.unlink()
 
 
@@ -140,7 +141,7 @@ _IDENTITY = {
 
 
 def fingerprint_of_format_1(source: BinaryIO) -> str:
-    """A hash of the beginning of a file alone. Its position stays."""
+    """Hash the beginning of a file, as the first release did. The file's position is unchanged."""
     position = source.tell()
     source.seek(0)
     found = hashlib.blake2b(source.read(_FINGERPRINT_BYTES), digest_size=16)
@@ -149,7 +150,7 @@ def fingerprint_of_format_1(source: BinaryIO) -> str:
 
 
 def fingerprint(source: BinaryIO) -> str:
-    """A hash of the length and the beginning of a file. Its position stays."""
+    """Hash the length and the beginning of a file. The file's position is unchanged."""
     position, length = source.tell(), source.seek(0, os.SEEK_END)
     source.seek(0)
     found = hashlib.blake2b(b"%d:%b" % (length, source.read(_FINGERPRINT_BYTES)), digest_size=16)

@@ -17,7 +17,10 @@ _decode = json.JSONDecoder(parse_int=str, parse_float=str).raw_decode
 
 
 def write_lines(source: BinaryIO, out: BinaryIO, row_bytes_max: int) -> None:
-    """Raises `CallerError` if `source` is not JSON. Where it can, a row keeps its line number, for reports."""
+    """Write the objects in `source` to `out` as JSON Lines. Raises `CallerError` if `source` is not JSON.
+
+    Each row keeps its line number where possible, so that reports of rejected rows match the original.
+    """
     text, written = _Text(source, row_bytes_max), 0
 
     def copy_row() -> None:
@@ -41,7 +44,7 @@ def write_lines(source: BinaryIO, out: BinaryIO, row_bytes_max: int) -> None:
 
 
 class _Text:
-    """A window on a file, which grows until it holds one value."""
+    """A text buffer over a file, which grows until it holds one whole JSON value."""
 
     def __init__(self, source: BinaryIO, size_max: int) -> None:
         self._source = source
@@ -55,7 +58,7 @@ class _Text:
         self._at += count
 
     def peek(self) -> str:
-        """The next character after white space; empty at the end."""
+        """Skip white space, and return the next character without consuming it. Return "" at the end of the file."""
         while True:
             space = _SPACE.match(self._text, self._at)
             self.skip(len(space[0]) if space else 0)
@@ -66,7 +69,8 @@ class _Text:
         while True:
             try:
                 size = _decode(self._text, self._at)[1] - self._at
-                if self._at + size < len(self._text) or not self._read():  # A number may continue.
+                # A value that ends exactly at the buffer's end may be a number with more digits, so read on.
+                if self._at + size < len(self._text) or not self._read():
                     break
             except (json.JSONDecodeError, RecursionError) as error:
                 if len(self._text) - self._at > self._size_max or not self._read():
@@ -78,7 +82,8 @@ class _Text:
             return value
         try:
             return msgspec.json.format(value, indent=-1)
-        except msgspec.DecodeError:  # Such as NaN. The row is rejected when it is read.
+        # Python accepts some invalid JSON, such as NaN. The importer rejects that row later.
+        except msgspec.DecodeError:
             return b" ".join(value.splitlines())
 
     def _read(self) -> bool:

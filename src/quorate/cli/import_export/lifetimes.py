@@ -1,10 +1,7 @@
-"""The lifetimes that an import gives to the values of one key.
+"""Computes the expiry times that an import gives to the values of one key.
 
-A value that had its bucket's `ttl` gets that of the new bucket, unless it has expired. All values of a batch are judged
-at the time when it was first sent, so a resumed import completes the keys that it has begun.
-
-Rejected: one exact expiry for all siblings that get the bucket's `ttl`. It would be the key's own, and a counter would
-expire while clients increment it.
+A value that followed its bucket's `ttl` gets the new bucket's `ttl`, unless it has expired. Expiry is judged at the
+time when the batch was first sent, so a resumed import completes the keys that it has begun.
 """
 
 from __future__ import annotations
@@ -17,7 +14,7 @@ from quorate.cli.import_export.export_format import Value
 
 
 def renewed(values: list[Value], ttl_ms: int, sent_ms: int, now_ms: int) -> list[Value]:
-    """`values` (the oldest first) with their new expiries. `sent_ms`: when their batch was first sent."""
+    """Return `values`, oldest first, with their new expiry times. `sent_ms` is when their batch was first sent."""
     # If an uninterrupted import's values would have expired by now, nothing is left to complete.
     judged_ms = sent_ms if now_ms < sent_ms + ttl_ms else now_ms
     expiries = [None if one.by_bucket and _end(one.expires_ms) > judged_ms else one.expires_ms for one in values]
@@ -27,7 +24,7 @@ def renewed(values: list[Value], ttl_ms: int, sent_ms: int, now_ms: int) -> list
             was, newer_was = _end(values[older].expires_ms), _end(values[newer].expires_ms)
             if was > newer_was or ends[newer] == inf or expiries[older] is expiries[newer] is None:
                 continue
-            # The newer sibling has hidden the older one for all its life, and its expiry must not uncover it.
+            # If the newer sibling hid the older one for its whole life, the older one must not outlive it now.
             ends[older] = ends[newer] if was == newer_was else min(ends[older], ends[newer])
             expiries[older] = int(ends[older])
     return [replace(one, expires_ms=expiry) for one, expiry in zip(values, expiries, strict=True)]

@@ -1,14 +1,12 @@
-"""Rows of an import file: an export, JSON Lines, or CSV.
+"""Reads the rows of an import file: an export, JSON Lines, or CSV.
 
-Nothing in a file ends an import. A row that cannot be used becomes a `Rejected` row, and reading continues after it.
-Between two rows, `offset` and `line` are a position from which another reader can continue.
+An unusable row becomes a `Rejected` row, and reading continues after it. Between two rows, `offset` and `line` are a
+position from which another reader can continue.
 
 - Export: see `export_format`.
-- JSON Lines: a row is an object on a line. Its bytes are stored as they are, so no number loses a digit.
-- CSV: a row becomes a JSON object of texts, with the names in the header. A quoted field may span lines. If a
-  quote is never closed, its row is rejected, and reading continues on the next line: a stray quote costs one row.
-
-Rejected: `csv.DictReader` on a text file. It hides offsets, and fills or drops columns silently.
+- JSON Lines: each line is an object. Its bytes are stored unchanged, so no number loses a digit.
+- CSV: each row becomes a JSON object of strings. A quoted field may span lines. If a quote is never closed, its row is
+  rejected, and reading continues on the next line.
 """
 
 from __future__ import annotations
@@ -32,9 +30,9 @@ from quorate.cli.import_export.csv_header import HEAD_BYTES_MAX, Layout, find_he
 from quorate.cli.import_export.export_format import JSON_TYPE, Value, read_line, refuse_newer_export, shows_lifetimes
 
 ROW_BYTES_MAX = 2 * VALUE_BYTES_MAX_DEFAULT
-"""Of one row in a file of another program. Memory is never taken for more."""
+"""The largest row in a JSON or CSV file. The reader never buffers more than this."""
 EXPORT_ROW_BYTES_MAX = 7 * max(RECORD_BYTES_MAX, 5 * ELEMENTS_BYTES_MAX)
-"""A part of a collection can have four of the largest members, and JSON writes a control character in six bytes."""
+"""The largest line in an export. It can have four of the largest members, and JSON may need six bytes for one."""
 EXCERPT_CHARACTERS = 200
 BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 DETECTED = Layout()
@@ -48,7 +46,7 @@ class Row(msgspec.Struct, frozen=True, gc=False):
     """A key, and the value or the siblings to store."""
 
     line: int
-    """Number of its first line, from 1."""
+    """The number of the row's first line in the file, counted from 1."""
     key: bytes
     values: list[Value]
 
@@ -62,9 +60,9 @@ class Rejected(msgspec.Struct, frozen=True, gc=False):
 
 
 def open_rows(path: Path, file: BinaryIO, key_field: str | None, layout: Layout = DETECTED) -> Rows:
-    """A reader for `file` at `path`: an export, or CSV or JSON Lines whose keys are in `key_field`.
+    """Return a reader for `file`: an export, or CSV or JSON Lines whose keys are in `key_field`.
 
-    Raises `CallerError` if it is neither, `NewerFormat` if a newer version has exported it.
+    Raises `CallerError` for any other format, and `NewerFormat` if a newer version has exported it.
     """
     if export := open_export(path, file, key_field):
         return export
@@ -77,8 +75,9 @@ def open_rows(path: Path, file: BinaryIO, key_field: str | None, layout: Layout 
 
 
 def open_export(path: Path, file: BinaryIO, key_field: str | None) -> ExportRows | None:
-    """A reader for `file` if `quorate export` has written it. Raises `NewerFormat` if a newer version has."""
-    if key_field not in (None, "key"):  # An export has its keys there, so `--key key` is right for it, too.
+    """Return a reader if `quorate export` has written `file`, or else None. Raises `NewerFormat` for a newer format."""
+    # An export has its keys in the field "key", so `--key key` is also right for it.
+    if key_field not in (None, "key"):
         return None
     rows = ExportRows(file)
     refuse_newer_export(path, rows.first_line())
@@ -88,7 +87,7 @@ def open_export(path: Path, file: BinaryIO, key_field: str | None) -> ExportRows
 
 
 def is_csv(path: Path, file: BinaryIO, layout: Layout) -> bool:
-    """Decide by the options, or else by the file's name, or else by its first lines."""
+    """True if the file is CSV, judged by the options, or else by its name, or else by its first lines."""
     name = re.sub(r"\.(gz|bz2|xz)$", "", path.name.lower())
     if layout.delimiter or layout.header_line or name.endswith((".csv", ".tsv")):
         return True
@@ -101,7 +100,7 @@ def is_csv(path: Path, file: BinaryIO, layout: Layout) -> bool:
 
 
 class Rows(ABC):
-    """The rows of a file."""
+    """An iterator over the rows of a file, which can report and restore its position."""
 
     bytes_max = ROW_BYTES_MAX
 
@@ -111,7 +110,7 @@ class Rows(ABC):
 
     @property
     def offset(self) -> int:
-        """Of the byte after the last row."""
+        """The byte offset just after the last row that was read."""
         return self._file.tell()
 
     def seek(self, offset: int, line: int) -> None:
@@ -125,7 +124,8 @@ class Rows(ABC):
     def __iter__(self) -> Iterator[Row | Rejected]: ...
 
     def _next_line(self) -> bytes:
-        """The next line with its end; empty at the end of the file. A longer one than allowed is cut off."""
+        """Read the next line with its newline, truncated to the size limit. Return empty bytes at the end of the
+        file."""
         body = rest = self._file.readline(self.bytes_max)
         while len(rest) == self.bytes_max and not rest.endswith(b"\n"):
             rest = self._file.readline(self.bytes_max)
@@ -138,7 +138,7 @@ class Rows(ABC):
 
 
 class LineRows(Rows):
-    """One row on each line that is not blank."""
+    """Reads a file in which each non-blank line is one row."""
 
     def __iter__(self) -> Iterator[Row | Rejected]:
         while body := self._next_line():
@@ -151,11 +151,11 @@ class LineRows(Rows):
 
     @abstractmethod
     def _parse(self, text: bytes) -> tuple[bytes, list[Value]]:
-        """The key and the values on a line. Raises `CallerError`."""
+        """Parse one line into its key and values. Raises `CallerError` to reject the row."""
 
 
 class ExportRows(LineRows):
-    """What `quorate export` wrote."""
+    """Reads a file that `quorate export` has written."""
 
     bytes_max = EXPORT_ROW_BYTES_MAX
     bucket_ttl = False
@@ -167,18 +167,19 @@ class ExportRows(LineRows):
         return line
 
     def values_of(self, key: bytes) -> list[Value]:
-        """The values in the first row of `key`, which needs no escapes in JSON. Reads until that row, then rewinds."""
+        """Find the first row of `key`, return its values, and rewind. `key` must need no escapes in JSON."""
         values: list[Value] = []
         while not values and (line := self._next_line()):
             if b'"%b"' % key in line:
-                with suppress(CallerError):  # The import rejects that row.
+                with suppress(CallerError):  # Skip an invalid row here. The import rejects it later.
                     found, held = read_line(line.removeprefix(BYTE_ORDER_MARK))
                     values = held if found == key else []
         self.seek(0, 0)
         return values
 
     def has_lifetimes(self) -> bool:
-        """False if the export may be of format 1, which had no lifetimes. Reads until a line decides, then rewinds."""
+        """False if the export may have format 1, which lacked expiry times. Reads until a line decides it, then
+        rewinds."""
         found = any(map(shows_lifetimes, iter(self._next_line, b"")))
         self.seek(0, 0)
         return found
@@ -191,12 +192,12 @@ class ExportRows(LineRows):
 
 
 class JsonRows(LineRows):
-    """JSON Lines."""
+    """Reads JSON Lines, and stores each object unchanged under the value of its key field."""
 
     def __init__(self, file: BinaryIO, key_field: str) -> None:
         super().__init__(file)
         self._key_field = key_field
-        # Values are checked for their form only, so no number is too large and nothing is built of them.
+        # `Raw` checks only the syntax of values, so no number is too large, and no objects are built.
         self._decode = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
     def _parse(self, text: bytes) -> tuple[bytes, list[Value]]:
@@ -245,7 +246,7 @@ class CsvRows(Rows):
                 yield Rejected(line, str(error), excerpt(self.header.delimiter.join(fields).encode()))
 
     def _parse(self, document: dict[str, str]) -> tuple[bytes, list[Value]]:
-        """The key and the values of a row. Raises `CallerError`."""
+        """Convert one CSV row into its key and values. Raises `CallerError` to reject the row."""
         return key_of(document, self._key_field), [Value(msgspec.json.encode(document), JSON_TYPE)]
 
     def _document(self, fields: list[str]) -> dict[str, str]:
@@ -269,7 +270,7 @@ class CsvRows(Rows):
         return empty
 
     def _next_line(self) -> bytes:
-        """As in other files, but a carriage return alone also ends a line."""
+        """Read the next line, as `Rows` does, except that a lone carriage return also ends a line."""
         line = bytearray()
         while piece := self._file.readline(_PIECE_BYTES):
             if piece.endswith(b"\r"):
@@ -284,7 +285,8 @@ class CsvRows(Rows):
         return bytes(line)
 
     def _records(self) -> Iterator[tuple[int, list[str] | Rejected]]:
-        """(number of its first line, fields) of each record."""
+        """Yield the number of the first line and the fields of each CSV record, or a `Rejected` for an unreadable
+        one."""
         while True:
             line = self.line + 1
             try:
@@ -301,7 +303,7 @@ class CsvRows(Rows):
                 yield line, fields
 
     def _lines_of_record(self) -> Iterator[str]:
-        """The lines from here on; the reader takes no more than the record needs."""
+        """Yield the following lines one at a time, so that the CSV reader consumes only those of one record."""
         length = 0
         while body := self._next_line():
             if not length:
@@ -315,7 +317,7 @@ class CsvRows(Rows):
 
 
 def key_of(document: dict[str, Any], key_field: str) -> bytes:
-    """The key that a row names; raises `CallerError`."""
+    """Return the key in the field `key_field` of a row. Raises `CallerError` if it is missing or invalid."""
     if key_field not in document:
         raise CallerError(f"no field '{key_field}'")
     named = document[key_field]
@@ -332,6 +334,6 @@ def key_of(document: dict[str, Any], key_field: str) -> bytes:
 
 
 def excerpt(body: bytes) -> str:
-    """The beginning of a row, for the report."""
+    """Return the beginning of a row as text, for the report of rejected rows."""
     text = body[: 4 * EXCERPT_CHARACTERS].decode("utf-8", "backslashreplace").strip()
     return text if len(text) <= EXCERPT_CHARACTERS else text[:EXCERPT_CHARACTERS] + "…"

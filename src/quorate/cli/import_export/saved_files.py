@@ -56,7 +56,7 @@ _DELIMITER_NAMES = {"tab": "\t", "\\t": "\t", "comma": ",", "semicolon": ";"}
 
 
 def layout_options(function: F) -> F:
-    """The options that settle an ambiguous file. The command gets them as `layout`."""
+    """Add the options that specify a file's format. The command receives them as one `layout` argument."""
 
     @wraps(function)
     def command(*arguments: Any, **options: Any) -> Any:
@@ -96,7 +96,7 @@ def _encoding(_context: click.Context, _parameter: click.Parameter, name: str | 
 
 @contextmanager
 def open_saved(path: Path, layout: Layout) -> Iterator[BinaryIO]:
-    """Raises `CallerError` if the file cannot be read as a whole."""
+    """Yield the file as seekable, uncompressed UTF-8. Raises `CallerError` if any part of it is unreadable."""
     with ExitStack() as stack:
         try:
             file: BinaryIO
@@ -154,7 +154,7 @@ def _converted(path: Path, file: BinaryIO, layout: Layout, stack: ExitStack) -> 
     except CallerError:
         if mark == b"[" and not _continues_as_lines(file):
             raise
-        return file  # JSON Lines with a bad first row.
+        return file  # The file is JSON Lines whose first row is invalid, so it needs no conversion.
 
 
 def _head(file: BinaryIO) -> bytes:
@@ -200,7 +200,8 @@ def _check_utf_8(file: BinaryIO) -> None:
 
 
 def _json_start(file: BinaryIO) -> bytes:
-    """The first character of a JSON file that is not JSON Lines. Empty for any other file."""
+    """Return the first character of a JSON file that needs converting to JSON Lines, or empty bytes for any other
+    file."""
     file.seek(0)
     for line in iter(partial(file.readline, _CHUNK_BYTES), b""):
         if text := line.lstrip(BYTE_ORDER_MARK).strip():

@@ -23,7 +23,7 @@ class Settings(NamedTuple):
 
 
 class RedisTls(NamedTuple):
-    """The files for a connection to a Redis with TLS."""
+    """The certificate and key files for connecting to a Redis with TLS."""
 
     ca: Path | None = None
     certificate: Path | None = None

@@ -32,11 +32,11 @@ from quorate.node.buckets.table_names import BUCKET_PREFIX
 
 _decode: Final = msgspec.json.Decoder(dict[str, Any], float_hook=Decimal).decode
 _KEY_OF_A_TABLE: Final = re.compile(rb"[ir][0-9a-f]{4}\{|s\d+\.")
-"""How the keys of items, receipts and stream records begin (`data.tables.table`)."""
+"""Matches the start of the keys in a table's bucket: those of items, idempotency records and stream records."""
 
 
 class TableTarget:
-    """The bucket `bucket`, whose name is that of a table's bucket. Raises `Unavailable` if no node answers."""
+    """The DynamoDB table in `bucket`, as the target of an import. Raises `Unavailable` if no node answers."""
 
     def __init__(self, bucket: bytes, node: str, password: str | None) -> None:
         self._bucket = bucket.decode(errors="replace")
@@ -48,7 +48,8 @@ class TableTarget:
         self._table = _described(siblings[-1][0]) if siblings and self._can_hold_table else None
 
     def rows_to_add(self, path: Path, file: BinaryIO, key_field: str | None, layout: Layout) -> Rows:
-        """A reader for an import. Raises `CallerError` if the table would not get the rows of `file` as items."""
+        """Return a reader for `quorate import`. Raises `CallerError` if the rows of `file` cannot become items of the
+        table."""
         if (export := open_export(path, file, key_field)) and export.first_line():
             self._check_added(export)
             return export
@@ -67,7 +68,7 @@ class TableTarget:
         return _JsonItems(file, table)
 
     def rows_to_load(self, path: Path, file: BinaryIO, key_field: str | None) -> Rows:
-        """A reader for `bucket load`. Raises `CallerError` if `file` would replace the table with other keys."""
+        """Return a reader for `bucket load`. Raises `CallerError` if `file` is not the export of a table."""
         export = open_export(path, file, key_field)
         if export is None or (self._table and not export.values_of(DESCRIPTION_KEY)):
             raise CallerError(
@@ -86,7 +87,8 @@ class TableTarget:
             )
 
     def _exported_table(self, export: ExportRows) -> Table | None:
-        """The description in `export`, which a part of a split file may lack. Raises `CallerError`."""
+        """Return the table description in `export`, or None, as in a later part of a split file. Raises
+        `CallerError`."""
         values = export.values_of(DESCRIPTION_KEY)
         exported = _described(values[-1].data) if values else None
         if exported and not self._can_hold_table:
@@ -104,13 +106,13 @@ class TableTarget:
 def _described(data: bytes) -> Table | None:
     try:
         table = msgspec.json.decode(data, type=Table)
-    except ValueError:  # An ordinary bucket can have such a name.
+    except ValueError:  # The value is not a table description, because an ordinary bucket can also have a table's name.
         return None
     return None if table.deleting else table
 
 
 class _Items:
-    """Makes the stored form of a table's items."""
+    """Converts rows into the keys and values that store a table's items."""
 
     def __init__(self, table: Table) -> None:
         self._table = table
@@ -121,7 +123,7 @@ class _Items:
     def of_texts(self, fields: dict[str, str]) -> tuple[bytes, list[Value]]:
         typed = {name: self._typed(name, text) for name, text in fields.items() if text}
         if (ttl := self._table.ttl_attribute) in typed and ttl not in self.kinds:
-            with suppress(CallerError):  # An item may hold anything there.
+            with suppress(CallerError):  # This attribute may hold any value, so keep it as text if it is not a number.
                 typed[ttl] = {"N": canonical(fields[ttl])}
         return self._stored(typed)
 
@@ -129,12 +131,13 @@ class _Items:
         partition_key = self._table.key_schema[0].name
         if partition_key not in row and isinstance(row.get("Item"), dict):
             row = row["Item"]
-        if isinstance(row.get(partition_key), dict):  # No plain key is an object, so this is DynamoDB JSON.
+        # A plain key is never an object, so this row must be DynamoDB JSON.
+        if isinstance(row.get(partition_key), dict):
             return self._stored(row)
         return self._stored({name: self._typed(name, value) for name, value in row.items() if self._has(name, value)})
 
     def _has(self, name: str, value: Any) -> bool:
-        """An item whose index key is null is not in that index."""
+        """False for a null index key, which is left out of the item, so that the item is not in that index."""
         return value is not None or name not in self.kinds
 
     def _typed(self, name: str, value: Any) -> dict[str, Any]:

@@ -34,7 +34,8 @@ def renew_streams(buckets: Iterable[bytes], node: str, password: str | None, sta
 
 
 def _renewed(link: Link, bucket: bytes, staged: int) -> bool:
-    """False if a client has changed the description meanwhile."""
+    """Give the table in `bucket` a new stream. Return False if a client changed the table's description
+    concurrently."""
     name = canonical_name(bucket, DESCRIPTION_KEY)
     options: list[bytes | str | int] = ["TIMEOUT", REQUEST_TIMEOUT_MAX_MS]
     if staged:
@@ -42,7 +43,7 @@ def _renewed(link: Link, bucket: bytes, staged: int) -> bool:
     context, siblings, *_ = link.command("KV.GET", name, *options)
     try:
         table = msgspec.json.decode(siblings[-1][0], type=Table) if siblings else None
-    except ValueError:  # An ordinary bucket can have such a name.
+    except ValueError:  # The value is not a table description, because an ordinary bucket can also have a table's name.
         return True
     if table is None or table.stream is None:
         return True

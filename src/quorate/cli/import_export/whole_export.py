@@ -1,6 +1,6 @@
-"""The export of a `conflicts=none` bucket, which has every transaction whole or not at all.
+"""Exports a `conflicts=none` bucket from a snapshot, so that it has each transaction completely or not at all.
 
-It reads a snapshot (`node.transactions.snapshots`), and starts again if the node loses it.
+If the node loses the snapshot, the export starts again.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ _NO_SNAPSHOTS: Final = (
 
 
 class WholeExport:
-    """Writes to `out`, which it may empty again. `on_keys(keys so far)` follows each page.
+    """Exports a snapshot to `out`, which it truncates if it has to start again.
 
-    `has_ttl`: the bucket has one.
+    After each page, it calls `on_keys` with the number of keys so far. `has_ttl` is true if the bucket has a `ttl`.
     """
 
     def __init__(
@@ -53,7 +53,7 @@ class WholeExport:
         self._link: Link | None = None
 
     async def run(self) -> int:
-        """How many keys were written. Raises `Unavailable` if they cannot be whole."""
+        """Run the export, and return the number of keys. Raises `Unavailable` if no snapshot lasts long enough."""
         try:
             for left in reversed(range(_SNAPSHOTS_MAX)):
                 number = await self._patience.call(partial(self._ask, "OPEN"))
@@ -65,7 +65,7 @@ class WholeExport:
                     if not left:
                         raise
                 finally:
-                    with suppress(QuorateError):  # Its lease ends it as well.
+                    with suppress(QuorateError):  # If this request fails, the snapshot ends when its lease expires.
                         await self._ask("CLOSE", number)
         except Unavailable as error:
             raise Unavailable(f"no snapshot could be read: {error}. To export without one, {ACCEPT}") from None
@@ -89,7 +89,7 @@ class WholeExport:
                 return keys
 
     async def _read(self, *arguments: bytes | str | int) -> Any:
-        """A busy node still has the snapshot."""
+        """Read from the snapshot, and retry while the node is overloaded, since it keeps the snapshot."""
         return await self._patience.call(partial(self._ask, *arguments, "LIFETIMES"), only_overloaded=True)
 
     async def _write(self, lines: AsyncIterator[bytes]) -> None:
@@ -106,13 +106,13 @@ class WholeExport:
         self._out.truncate()
 
     async def _ask(self, *arguments: bytes | str | int) -> Any:
-        """The reply to KV.SNAPSHOT."""
-        await asyncio.sleep(0)  # The link blocks, and Ctrl-C takes effect here.
+        """Send KV.SNAPSHOT with `arguments`, and return the reply."""
+        await asyncio.sleep(0)  # The link blocks, so yield to the event loop here to let Ctrl-C take effect.
         with old_nodes_refused():
             return self._command("KV.SNAPSHOT", self._bucket, *arguments)
 
     def _command(self, *arguments: bytes | str | int) -> Any:
-        """Keeps to one node while that answers, because only that node knows its snapshots."""
+        """Send a command to the same node as before while it answers, because only that node has the snapshot."""
         if self._link is not None:
             try:
                 return self._link.command(*arguments)

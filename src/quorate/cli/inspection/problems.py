@@ -9,12 +9,12 @@ from quorate.cli.output.regions import regions_behind
 
 NAMES_SHOWN_MAX = 6
 BACKLOG_SHOWN_MIN = 1_000
-"""A few keys are late whenever replicas differ."""
+"""The smallest backlog of tombstones that is reported. A small one is normal whenever replicas differ."""
 Document = dict[str, Any]
 
 
 def problems_of(document: Document) -> list[str]:
-    """A line for each problem. Nodes that have the same one share a line."""
+    """Return one line for each problem in a KV.STATUS document. Nodes with the same problem share a line."""
     seen_by = document["seen_by"]
     reports = {member["name"]: member["report"] for member in document["members"]}
     opinions = reports[seen_by].get("peers", {})
@@ -49,7 +49,7 @@ def problems_of(document: Document) -> list[str]:
 
 
 def state_lines(states: dict[tuple[str, str], list[str]]) -> list[str]:
-    """A line for each (state, reason) and the nodes that have it."""
+    """Return one line for each pair of state and reason, which names the nodes that have it."""
     return [
         f"{names_text(names)} {'is' if len(names) == 1 else 'are'} {state}: {reason}"
         for (state, reason), names in states.items()
@@ -57,14 +57,14 @@ def state_lines(states: dict[tuple[str, str], list[str]]) -> list[str]:
 
 
 def names_text(names: Sequence[str]) -> str:
-    """ "n1, n2, n3": all of a few names, and the first of many."""
+    """Join node names, as in "n1, n2, n3". A long list is shortened to its first names."""
     if len(names) <= NAMES_SHOWN_MAX:
         return ", ".join(names)
     return f"{', '.join(names[: NAMES_SHOWN_MAX - 1])} and {len(names) - NAMES_SHOWN_MAX + 1} more"
 
 
 def warning_text(warning: Document) -> str:
-    """What a bucket risks, and the command that helps."""
+    """Describe a warning about a bucket: the risk, and the command that removes it."""
     bucket = "buckets with the defaults" if warning["bucket"] is None else warning["bucket"]
     what = (
         "reads and writes are refused in" if is_refused(warning) else "losing one host can lose acknowledged writes of"
@@ -73,7 +73,7 @@ def warning_text(warning: Document) -> str:
 
 
 def is_refused(warning: Document) -> bool:
-    """Does the bucket serve nothing until an operator acts?"""
+    """True if the warning means that the bucket refuses all requests until an operator acts."""
     return bool(warning.get("refused"))
 
 
@@ -86,7 +86,8 @@ def _backlog(reports: dict[str, Document]) -> list[str]:
 
 
 def _awaited(document: Document) -> list[str]:
-    """Why deleted and expired data still takes space, and the way out if nodes will not come back."""
+    """Return lines that explain which nodes delay the removal of tombstones, and what to do if they are gone for
+    good."""
     reports = [member["report"] for member in document["members"]]
     awaited = sorted({name for report in reports for name in report.get("sweep", {}).get("waits_for", [])})
     lines = [f"Deleted and expired data keeps its space until {names_text(awaited)} can be reached."] if awaited else []
@@ -96,7 +97,7 @@ def _awaited(document: Document) -> list[str]:
 
 
 def _bootstrap_text(name: str, report: Document) -> str:
-    """How far a node is whose copies are not whole, and which nodes it waits for."""
+    """Describe the progress of a node that is bootstrapping, and the nodes that it is waiting for."""
     text = f"{name} is being filled from the other replicas: {report['partitions_being_filled']} partitions left"
     awaited = report.get("filling_waits_for")
     if not awaited:
@@ -105,7 +106,7 @@ def _bootstrap_text(name: str, report: Document) -> str:
 
 
 def _not_connected(name: str, reports: dict[str, Document]) -> list[str]:
-    """The nodes that answer and that `name` reports no connection to."""
+    """Return the running nodes to which the node `name` reports no connection."""
     connected = reports[name].get("connected_to")
     if connected is None:
         return []

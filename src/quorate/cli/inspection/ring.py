@@ -40,7 +40,7 @@ def ring_command(node: str, password: str | None, as_json: bool) -> None:
 
 
 def print_ring(ring: dict[str, Any]) -> None:
-    """The document of KV.RING for people."""
+    """Print a KV.RING document as a table."""
     transition = ring.get("transition")
     before = transition["before"] if transition else ring
     after = transition["after"] if transition else ring
@@ -51,7 +51,7 @@ def print_ring(ring: dict[str, Any]) -> None:
 
 
 def _table(members: list[dict[str, Any]], before: dict[str, Any], after: dict[str, Any]) -> Table:
-    """A row for each of `members`, of either side; shares are those of the side after, within the region."""
+    """Build a table of `members` before and after a change. Shares are those after the change, within each region."""
     region = regions.column(members)
     table = table_of(
         "node", *region, "partitions", "share", "of its fair share", "weight", "zone", "host", "number", "id"
@@ -84,7 +84,7 @@ def _table(members: list[dict[str, Any]], before: dict[str, Any], after: dict[st
 
 
 def _changed(before: int | None, after: int | None) -> str:
-    """One figure, or two if they differ; None: the member is not on that side."""
+    """Format one figure, or "before → after" if they differ. None means that the node is not a member at that time."""
     if before == after:
         return str(after)
     return f"{'–' if before is None else before} → {'–' if after is None else after}"

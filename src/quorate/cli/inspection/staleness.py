@@ -40,7 +40,7 @@ def staleness_command(bucket: str | None, node: str, password: str | None, as_js
 
 
 def staleness_text(document: dict[str, Any]) -> str:
-    """One line about the present R and W."""
+    """Summarise in one line how soon reads see writes with the bucket's current r and w."""
     quorums = f"n={document['n']} r={document['r']} w={document['w']}"
     if document["r"] + document["w"] > document["n"]:
         return f"{quorums}: {_CERTAIN}"
@@ -58,7 +58,7 @@ def _share_at(document: dict[str, Any], cell: dict[str, Any], after_ms: float) -
 
 
 def share_text(share: float, resolution: float) -> str:
-    """0.99234 → "99.2%": as many nines as there are and one digit more, and none that was not measured."""
+    """Format a share with its leading nines and one more digit, but no more than was measured: 0.99234 → "99.2%"."""
     known = 1.0 - resolution
     if share > known:
         return f">{_cut(known)}"
@@ -72,7 +72,7 @@ def _cut(share: float) -> str:
 
 
 def print_staleness(document: dict[str, Any]) -> None:
-    """The document of KV.STALENESS for people."""
+    """Print a KV.STALENESS document as a table."""
     measured = document["measured"]
     click.echo(
         f"{document['seen_by']} has timed {measured['writes']} writes and {measured['reads']} reads of others "

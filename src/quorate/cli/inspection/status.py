@@ -75,7 +75,7 @@ def where_command(bucket: str, key: str, node: str, password: str | None, as_jso
 
 
 def print_replicas(document: dict[str, Any]) -> None:
-    """The document of KV.WHERE, as a table of the replicas."""
+    """Print a KV.WHERE document as a table of the key's replicas."""
     click.echo(f"slot {document['slot']}, partition {document['partition']}")
     click.echo(f"preference list: {', '.join(document['preference_list'])}")
     click.echo(f"fallbacks, in this order: {', '.join(document['fallbacks']) or 'none'}")
@@ -90,7 +90,7 @@ def print_replicas(document: dict[str, Any]) -> None:
 
 
 def _print_status(document: dict[str, Any], each: bool) -> None:
-    """Problems first, then a line for each node, those with problems on top."""
+    """Print the cluster's problems, and then a line for each node, with unhealthy nodes first."""
     seen_by, members, transfers = document["seen_by"], document["members"], document["transfers"]
     level = document.get("feature_level", FIRST_LEVEL)
     show_line(f"cluster {document['cluster_id']}, ring version {document['ring_version']}, feature level {level}")
@@ -120,7 +120,7 @@ def _print_lines(lines: list[str]) -> None:
 
 
 def _versions_in_use(document: dict[str, Any]) -> str:
-    """What program the nodes run: one version as a rule, and several while they are upgraded one by one."""
+    """Describe the software versions that the nodes run. There are several during a rolling upgrade."""
     running: dict[str, list[str]] = {}
     for member in document["members"]:
         if version := member["report"].get("version"):
@@ -141,7 +141,7 @@ def _add_replica(table: Table, replica: dict[str, Any], region: tuple[str, ...])
 
 
 def _sibling_cells(sibling: dict[str, Any]) -> tuple[str, str, str, str]:
-    """What the table shows of a value: its event, size, type and time."""
+    """Return the table columns for one sibling: its dot, size, content type and timestamp."""
     value = "tombstone" if sibling["tombstone"] else f"{sibling['value_bytes']} bytes"
     return sibling["dot"], value + _expiry(sibling), sibling["content_type"] or "bytes", iso_time(sibling["unix_ms"])
 

@@ -20,18 +20,18 @@ COLUMNS = (
     *("node", "state", "seen as", "free", "hints", "failed", "get p99", "put p99"),
     *("owns", "gets", "puts", "in flight", "compared", "uptime", "background", "clients"),
 )
-"""The most important first: a narrow screen has no room for the last."""
+"""The columns of `quorate status`, in order of importance. A narrow screen leaves out the last ones."""
 
 
 def hosts_of(members: list[Document], each: bool) -> list[tuple[str, list[Document]]]:
-    """(name, its workers) of every host that has several, and of every other node; `each`: of every node."""
+    """Group `members` into rows of a name and its nodes. A host's workers share a row, unless `each` is set."""
     if each:
         return [(member["name"], [member]) for member in members]
     return by_host(members, lambda member: (member["name"], member["host"]))
 
 
 def is_healthy(members: list[Document], opinions: Mapping[str, Document]) -> bool:
-    """Are all of them up, also as the asked node sees them?"""
+    """True if all `members` report that they are up, and the answering node also sees them as up."""
     seen = [opinions[member["name"]] for member in members if member["name"] in opinions]
     return all(each["state"] == "up" for each in [*seen, *(member["report"] for member in members)])
 
@@ -39,8 +39,7 @@ def is_healthy(members: list[Document], opinions: Mapping[str, Document]) -> boo
 def status_row(
     name: str, members: list[Document], opinions: Mapping[str, Document], partitions: int
 ) -> list[str | Text]:
-    """The cells of `COLUMNS`: what `members` report about themselves, and how the asked node sees them (of itself it
-    has no opinion)."""
+    """Build the row for `members` from their own reports, and from the answering node's view of them in `opinions`."""
     reports = [member["report"] for member in members]
     rates = _told(reports, "background_rate_per_s")
     hints = [sum(replica["hints"] for replica in kept["homes"].values()) for kept in _told(reports, "hints")]
@@ -68,7 +67,7 @@ def status_row(
 
 
 def _requests(reports: list[Document], kind: str) -> tuple[int, int] | None:
-    """(requests that succeeded, that failed) of those that these nodes coordinated. None: they report nothing."""
+    """Return how many requests of this `kind` succeeded and failed in `reports`, or None if there are no figures."""
     results = [found[kind] for found in _told(reports, "requests")]
     if not results:
         return None
@@ -77,7 +76,7 @@ def _requests(reports: list[Document], kind: str) -> tuple[int, int] | None:
 
 
 def _slowest(reports: list[Document], kind: str) -> str:
-    """The worst 99th percentile."""
+    """Format the highest 99th-percentile latency of this `kind` of request in `reports`."""
     found = [latency[kind]["p99"] for latency in _told(reports, "latency_ms")]
     return f"{max(known):.3g}" if (known := [each for each in found if each is not None]) else "–"
 
@@ -98,7 +97,7 @@ def _state(reports: list[Document]) -> Text:
 
 
 def _seen_as(opinions: list[Document | None]) -> Text:
-    """The worst that the asked node thinks of them, and how fast the slowest answers; of itself it thinks nothing."""
+    """Format the worst state and the highest latency that the answering node has observed for these nodes."""
     others = [opinion for opinion in opinions if opinion is not None]
     itself = ["itself"] if len(others) < len(opinions) else []
     if not others:
@@ -117,7 +116,7 @@ def _in_flight(reports: list[Document]) -> str:
 
 
 def _compared(found: list[Document]) -> str:
-    """How far these nodes' comparisons with others reach back."""
+    """Format the anti-entropy progress of these nodes: the partitions compared, and the time of a full round."""
     if not found:
         return "–"
     oldest = [one["all_compared_within_s"] for one in found]

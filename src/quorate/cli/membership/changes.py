@@ -36,7 +36,7 @@ from quorate.cli.output.tables import show_document
 from quorate.node.store import FIXED_REGION, NO_REMEDY, Remedy
 
 PLANS_MAX = 20
-"""So often a plan is made again because the ring has changed in between."""
+"""How often the command plans again because the ring has changed before the commit."""
 
 CHANGE_SEEN_WITHIN_S = 3.0
 
@@ -44,13 +44,13 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def _change_options(function: F) -> F:
-    """--plan-only, --yes, and what all commands have."""
+    """Add the options that all membership changes share, such as --plan-only and --yes."""
     function = yes_option(node_options(function))
     return click.option("--plan-only", is_flag=True, help="Show the plan without starting it.")(function)
 
 
 def _stopped_options(function: F) -> F:
-    """--stopped and what belongs to it."""
+    """Add --stopped and the options that accept its risks."""
     function = even_if_running_option(remedy_options(function))
     return click.option(
         "--stopped",
@@ -64,7 +64,7 @@ def _region_option(function: F) -> F:
 
 
 def _whom(name: str | None, region: str | None) -> dict[str, str]:
-    """The node or the region, as fields of a change."""
+    """Return the field of a change request that names its target: a node or a region."""
     if name is not None and region is not None:
         raise click.UsageError("name a node or a region, not both")
     if region is not None:
@@ -142,7 +142,8 @@ def relocate_command(name: str | None, host: str, zone: str, region: str | None,
     restart the node with the new ones instead.
     """
     if region is not None and name is None and not host and not zone:
-        return _change({"kind": "rename", "region": "", "by": region}, **how)  # For the nodes that have none.
+        # This gives a region to the nodes that have none yet.
+        return _change({"kind": "rename", "region": "", "by": region}, **how)
     if region is not None:
         raise click.UsageError(FIXED_REGION)
     if name is None:
@@ -198,7 +199,7 @@ def _removal(
     accept_partial_transactions: bool,
     **how: Any,
 ) -> int:
-    """`_change`, with the fields of `_stopped_options` that differ from their defaults."""
+    """Run a change that removes a node, adding the options of `_stopped_options` that the operator has set."""
     if even_if_running and not stopped:
         raise click.UsageError("--even-if-running needs --stopped")
     change = {**change, "stopped": stopped, **({"even_if_running": True} if even_if_running else {})}
@@ -222,9 +223,9 @@ def _wait_for_others(link: ClusterLink) -> None:
 def _begin(
     link: ClusterLink, change: dict[str, Any], yes: bool, as_json: bool
 ) -> tuple[dict[str, Any], dict[str, Any] | None]:
-    """(the plan, the KV.TRANSFERS document after its commit). The document is None if the ring changed first.
+    """Plan a change, ask for confirmation, and commit it. Raises `Abort` if the operator declines.
 
-    Raises `Abort` if the operator declines.
+    Return the plan and the KV.TRANSFERS document after the commit, which is None if the ring changed first.
     """
     plan: dict[str, Any] = {}
     try:
@@ -242,7 +243,7 @@ def _begin(
         now = _change_since(link, plan)
         if now is None:
             raise
-        # Either another operator committed it at the same time, or our reply was lost, or it was not committed.
+        # The plan may be running despite the error: another operator committed the same plan, or our reply was lost.
         return plan, now if plan and now["plan"] == plan["id"] else None
     except (OutcomeUnknown, Unavailable) as error:
         if not plan:
@@ -257,9 +258,9 @@ def _begin(
 
 
 def _change_since(link: ClusterLink, plan: dict[str, Any]) -> dict[str, Any] | None:
-    """The KV.TRANSFERS document if another change caused a refusal; None if the request itself was wrong.
+    """After a refusal, return the KV.TRANSFERS document if another change caused it, or None if the request was wrong.
 
-    A node that refuses a commit because the ring has changed may adopt the new ring only a moment later.
+    It waits briefly, because a node can refuse a commit shortly before it adopts the new ring.
     """
     give_up_at = time.monotonic() + (CHANGE_SEEN_WITHIN_S if plan else 0.0)
     while True:

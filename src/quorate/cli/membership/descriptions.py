@@ -31,13 +31,13 @@ def change_text(document: dict[str, Any]) -> str:
 
 
 def bucket_text(change: dict[str, Any]) -> str:
-    """ "carts changes from n=1 r=1 w=1 to n=3 r=2 w=2"."""
+    """Describe a change of a bucket: "carts changes from n=1 r=1 w=1 to n=3 r=2 w=2"."""
     what = "the default" if change["bucket"] is None else printable_line(change["bucket"])
     return f"{what} changes from {quorum_text(change['before'])} to {quorum_text(change['after'])}"
 
 
 def quorum_text(quorum: dict[str, Any]) -> str:
-    """ "n=3 r=2 w=2", and the bucket's regions and conflicts if the document lists them."""
+    """Format a quorum as "n=3 r=2 w=2", with the bucket's regions and conflicts if `quorum` has them."""
     return " ".join(f"{name}={quorum[name]}" for name in ("n", "r", "w", "regions", "conflicts") if name in quorum)
 
 
@@ -54,10 +54,10 @@ def stage_text(document: dict[str, Any]) -> str:
 
 
 class PlanProgress:
-    """The progress of a plan over successive KV.TRANSFERS documents.
+    """Tracks the progress of a plan over successive KV.TRANSFERS documents.
 
-    A filled member stops reporting how much it received, so the highest figure of each is kept. If the nodes report no
-    remaining time, it is estimated from the rate of completed partitions.
+    A member stops reporting its received bytes when it has finished, so the highest figure of each is kept. If the
+    nodes report no remaining time, it is estimated from the rate of completed partitions.
     """
 
     def __init__(self) -> None:
@@ -65,7 +65,8 @@ class PlanProgress:
         self._first: tuple[float, int] | None = None
 
     def told(self, document: dict[str, Any], now_s: float) -> tuple[float, str]:
-        """(the part of what has to be copied that is there, 0 to 1; the same in words) at the moment `now_s`."""
+        """Take in a new document. Return the share of the data that has been copied, from 0 to 1, and a progress
+        text."""
         members = document["members"]
         if document["stage"] != "read old":
             return 1.0, _stage_and_wait(document)
@@ -85,7 +86,7 @@ class PlanProgress:
         return fraction, f"{names}: {left} partitions left, {rate}, {self._time_left(bootstrap, left, now_s)}"
 
     def _time_left(self, bootstrap: list[dict[str, Any]], left: int, now_s: float) -> str:
-        """Members are filled side by side, so the slowest one counts."""
+        """Estimate the remaining time. Members bootstrap in parallel, so the slowest one decides."""
         told = [member.get("seconds_left") for member in bootstrap]
         known = [seconds for seconds in told if seconds is not None]
         if len(known) < len(told):
@@ -104,7 +105,7 @@ def rate_text(bytes_per_s: float) -> str:
 
 
 def waits_of(document: dict[str, Any]) -> list[str]:
-    """What a plan waits for, a line each."""
+    """Return one line for each thing that the plan in `document` is waiting for."""
     found: list[str] = list(document.get("waiting", []))
     for member in document["members"]:
         for wait in member.get("waits_for", []):
@@ -115,7 +116,7 @@ def waits_of(document: dict[str, Any]) -> list[str]:
 
 
 def _shortened(ranges: str) -> str:
-    """The beginning of a list of partitions, which may be as long as the ring; documents have all of it."""
+    """Shorten a long list of partition ranges for the screen. The JSON output has the whole list."""
     if len(ranges) <= RANGES_LENGTH_MAX:
         return ranges
     return ranges[:RANGES_LENGTH_MAX].rsplit(" ", 1)[0] + " …"
@@ -138,13 +139,13 @@ def is_granted(change: dict[str, Any], plan: dict[str, Any], document: dict[str,
 
 
 def _is_called(member: dict[str, Any], name: str) -> bool:
-    """True if `name` refers to this member (`node.membership.workers.called`)."""
+    """True if `name` is the name of `member`, its short name, or the name of its host of workers."""
     host_name, _ = split_worker_name(member["name"]) or (member["name"], 0)
     return name in (member["name"], member["id"], host_name) or host_name.startswith(f"{name}.")
 
 
 def summary_text(change: dict[str, Any], plan: dict[str, Any]) -> str:
-    """What an operator asks for: "n4 joins", or of a host with several workers "n4 (n4.1, n4.2) joins"."""
+    """Describe a requested change: "n4 joins", or "n4 (n4.1, n4.2) joins" for a host with several workers."""
     gone = " (it has stopped for good)" if change.get("stopped") else ""
     if change["kind"] == "rename":
         return f"region {change['region'] or 'without a name'} is now called {change['by']}"

@@ -100,7 +100,7 @@ def _staying(members: list[dict[str, Any]], lost: tuple[str, ...]) -> list[str]:
 
 
 def _preview(link: ClusterLink, lost: tuple[str, ...], remedy: tuple[str, ...]) -> list[str]:
-    """The warnings that the force would give. Raises `CallerError` if it is not possible."""
+    """Return the warnings that forcing would cause, without forcing. Raises `CallerError` if it is not possible."""
     cost = link.ask("KV.FORCE", json.dumps(list(lost)), "PREVIEW", *remedy)
     if cost.get("blocked"):
         raise CallerError(f"nothing was changed: {cost['blocked'][0]}")

@@ -1,4 +1,5 @@
-"""level show, level raise: the last step of an upgrade (`base.feature_level`)."""
+"""`level show` and `level raise`: the cluster's feature level, which an operator raises as the last step of an
+upgrade."""
 
 from __future__ import annotations
 

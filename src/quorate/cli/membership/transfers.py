@@ -93,7 +93,7 @@ def _warn(document: dict[str, Any], shown: dict[str, bool]) -> None:
 
 @contextlib.contextmanager
 def following(title: str) -> Iterator[OnProgress]:
-    """A progress bar under `title` on a terminal, nothing elsewhere."""
+    """Show a progress bar with `title` if stderr is a terminal, and yield the function that updates it."""
     if sys.stderr.isatty():
         click.echo(title, err=True)
     with progress_bar(1.0, width=20) as show:
@@ -102,7 +102,7 @@ def following(title: str) -> Iterator[OnProgress]:
 
 
 def print_transfers(document: dict[str, Any]) -> None:
-    """The document of KV.TRANSFERS for people."""
+    """Print a KV.TRANSFERS document as text."""
     show_line(plan_text(document))
     if document["plan"] is None:
         return

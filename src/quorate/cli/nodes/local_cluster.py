@@ -1,15 +1,12 @@
-"""A cluster on one machine, as a plan: which nodes there are, on which ports, in which directories.
+"""The layout of a cluster that `quorate up` runs on one machine: its nodes, ports and directories.
 
-Base port 7400 gives node i the client port 7400+i, the HTTP port 7500+i, the peer port 7600+i. With several workers for
-each node, processes are numbered in the order n1.1, n1.2, …, n2.1, …, and each has the ports of its number: with two,
-n2.1 is the third and serves clients on 7403. The three blocks are 100 apart, so there are at most 99 processes.
+With the base port 7400, process i has the client port 7400+i, the HTTP port 7500+i and the peer port 7600+i. Workers
+are numbered in the order n1.1, n1.2, …, n2.1, …
 
-All nodes share the host of this machine as their label, as they do in truth. Workers cannot: a node of several workers
-stands for a host of a cluster to come, and only a label of its own (its name) keeps two replicas of a key from lying on
-two workers of it.
+Single nodes have this machine as their host label. A node with several workers gets its own label instead, so that two
+replicas of a key are never on two of its workers.
 
-The plan is made once, when the cluster is created, and kept in DIR/cluster.json; from then on that file counts, and
-options that disagree with it are refused rather than half obeyed.
+The layout is stored in DIR/cluster.json when the cluster is created. Later options that contradict it are refused.
 """
 
 from __future__ import annotations
@@ -44,7 +41,7 @@ NODES_MAX = 50
 PORT_DEFAULT = 7400
 PEER_OFFSET = 200
 PROCESSES_MAX = 99
-"""Nodes times workers: a port of one kind never meets one of another."""
+"""The most processes in a local cluster. The three blocks of ports are 100 apart, and must not overlap."""
 assert PROCESSES_MAX < HTTP_OFFSET <= PEER_OFFSET - HTTP_OFFSET
 
 
@@ -63,7 +60,7 @@ class LocalCluster(msgspec.Struct, frozen=True):
         return self.path / member.name
 
     def specs(self) -> list[NodeSpec]:
-        """The nodes for a supervisor."""
+        """Return a description of each node's process for the supervisor."""
         return [
             NodeSpec(member.name, self.start_command(member), self.data_path(member), self.restart_command(member))
             for member in self.cluster.ring.members
@@ -76,7 +73,7 @@ class LocalCluster(msgspec.Struct, frozen=True):
         return [sys.executable, "-m", "quorate.cli.main", "start", *options]
 
     def restart_command(self, member: Member) -> str:
-        """What a person types to bring one node back, also one whose directory is lost."""
+        """Return the shell command that restarts one node, even if its directory is lost."""
         membership = f"--name {member.name} --cluster {self.cluster_path}"
         return f"{program_name()} start --data {shell_word(self.data_path(member))} {membership}"
 
@@ -92,9 +89,9 @@ def plan_cluster(
     workers: int | None = None,
     conflicts: Conflicts | None = None,
 ) -> LocalCluster:
-    """The cluster in `path`, or a new one there; None: as it is, or the default.
+    """Return the cluster in `path`, or create one there. An option that is None keeps its stored or default value.
 
-    Raises `StartupError` if the options disagree with the cluster that is there, or a new one's ports are in use.
+    Raises `StartupError` if the options contradict the existing cluster, or the ports of a new one are in use.
     """
     refuse_newer(path)
     if (path / "identity.json").exists():
@@ -131,7 +128,7 @@ def plan_cluster(
 
 
 def base_port(cluster: ClusterFile) -> int:
-    """The port that the cluster was created on."""
+    """Return the --port with which the cluster was created."""
     return split_address(cluster.ring.members[0].client_address)[1] - 1
 
 
@@ -160,7 +157,7 @@ def _create(
 
 
 def _members(nodes: int, workers: int, port: int) -> list[Member]:
-    """Raises `StartupError` if they are too many."""
+    """Return the members of a new local cluster. Raises `StartupError` if there are too many."""
     if nodes * workers > PROCESSES_MAX:
         raise StartupError(
             f"{nodes} nodes of {workers} workers each are {nodes * workers} processes, and `up` runs at most "
@@ -184,7 +181,7 @@ def _members(nodes: int, workers: int, port: int) -> list[Member]:
 
 
 def _refuse_orphans(path: Path) -> None:
-    """Nodes without their cluster's file: a new cluster must not be made over them."""
+    """Refuse to create a cluster in a folder that has nodes' directories but no cluster file."""
     if path.is_dir():
         orphans = sorted(entry.name for entry in path.iterdir() if (entry / "identity.json").exists())
         if orphans:
@@ -196,7 +193,7 @@ def _refuse_orphans(path: Path) -> None:
 
 
 def _ring_version(cluster_path: Path) -> int:
-    """0 if the file is missing or damaged. An older file may not list all nodes."""
+    """Return the ring version in a cluster file, or 0 if the file is missing or damaged."""
     try:
         cluster = read_cluster_file(cluster_path)
     except StartupError:
@@ -205,7 +202,7 @@ def _ring_version(cluster_path: Path) -> int:
 
 
 def _refuse_changes(path: Path, has: Mapping[str, tuple[object, object]]) -> None:
-    """`has`: option → (what is asked for, None: nothing; what it is)."""
+    """Refuse options that contradict the existing cluster. `has` maps each to its requested and its current value."""
     for option, (asked, is_now) in has.items():
         if asked is not None and asked != is_now:
             raise StartupError(

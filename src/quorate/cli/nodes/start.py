@@ -1,4 +1,4 @@
-"""start: one node in the foreground."""
+"""`start`: run one node, or the workers of one host, in the foreground."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ def start_command(config: Path | None, attached: bool, supervised: bool, as_json
 
         if has_workers(configuration):
             return run_host(configuration, config, flags)
-    # Imported late: a mistake in the configuration is answered without loading the engine.
+    # This import is late, so that a configuration error is reported without loading RocksDB.
     from quorate.server.process import run_node  # noqa: PLC0415
 
     load = None if config is None else lambda: load_configuration(config, flags)
@@ -129,6 +129,6 @@ def configuration_of(config: Path | None, flags: dict[str, Any]) -> NodeConfigur
     Raises `StartupError`.
     """
     flags["http_hosts"] = list(flags.get("http_hosts") or ()) or None
-    # No flag: others see command lines.
+    # The secret has no flag, because other users of the machine can read command lines.
     flags["secret"] = os.environ.get("QUORATE_SECRET") or None
     return load_configuration(config, flags)

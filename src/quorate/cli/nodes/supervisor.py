@@ -31,39 +31,39 @@ from quorate.server.runtime.output import STDERR, STDOUT, LineWriter
 from quorate.server.runtime.stopping import watch_terminal
 
 STOP_TIMEOUT_S = 28.0
-"""A node drains for up to 24 s (`server.network.draining`), and closes its store. After this long it is killed."""
+"""How long a node has to stop before it is killed. It may drain its clients for 24 s, and then closes its store."""
 LINE_BYTES_MAX = 1024 * 1024
 _COLOURS = ("cyan", "magenta", "green", "yellow", "blue", "bright_cyan", "bright_magenta", "bright_green")
 
 
 class NodeSpec(msgspec.Struct, frozen=True):
-    """A node to be run."""
+    """Describes a node process that the supervisor should run."""
 
     name: str
     command: list[str]
-    """The command line of its process."""
+    """The command line that starts the node's process."""
     data_path: Path
     restart_command: str
-    """What a person types to bring it back."""
+    """The shell command that the user can run to restart the node."""
 
 
 class RunOptions(msgspec.Struct, frozen=True):
     """How to run the nodes and report their events."""
 
     what: str
-    """What one of them is called: a node, or a worker."""
+    """The word for one process in messages: "node" or "worker"."""
     environment: Mapping[str, str]
-    """Of their processes."""
+    """The environment variables of the node processes."""
     as_events: bool
-    """Events are JSON lines on stdout, for programs."""
+    """If true, events are printed on stdout as JSON lines for programs."""
     log_format: str = "text"
-    """Lines on stderr are `text`, with the node's name before them, or `json`, which has it in it."""
+    """The format of log lines on stderr: `text`, prefixed with the node's name, or `json`."""
     controlled: bool = False
-    """Clients may ask a node to have the others paused, killed, started (see `node.reports.local_control`)."""
+    """If true, clients may ask a node to have the supervisor pause, kill or start other nodes."""
 
 
 class Child:
-    """One node's process, as far as its supervisor knows it."""
+    """The supervisor's view of one node process."""
 
     def __init__(self, spec: NodeSpec, process: asyncio.subprocess.Process, prefix: str) -> None:
         self.spec = spec
@@ -71,15 +71,15 @@ class Child:
         self.prefix = prefix
         self.ready = False
         self.listen: dict[str, str] = {}
-        """What → the address that it listens on, once it is ready."""
+        """The address of each of the node's ports (`client`, `http`, `peer`), once it is ready."""
         self.waits_at = ""
-        """Waiting to be joined: a member's address for clients."""
+        """While the node is waiting to join, the client address of a member that can accept it."""
         self.peers: set[str] = set()
         self.ended = asyncio.Event()
         self.paused = False
         self.cut = False
         self.killed = False
-        """True if its end was requested."""
+        """True if the process was killed on request."""
 
 
 class Supervisor:
@@ -130,7 +130,7 @@ class Supervisor:
             return await self._stop()
 
     def nodes_to_start(self) -> list[NodeSpec]:
-        """All but those that have left the cluster."""
+        """Return the nodes in `specs` that have not left the cluster."""
         staying = []
         for spec in self._specs:
             retired = read_retirement(spec.data_path)
@@ -145,7 +145,7 @@ class Supervisor:
         return [child for child in self._children.values() if not child.ended.is_set()]
 
     def _connected(self) -> bool:
-        """Is every living node ready, and connected with every other living one?"""
+        """True if every running node is ready, and connected to all other running nodes."""
         living = self._living()
         names = {child.spec.name for child in living}
         return bool(living) and all(child.ready and names <= child.peers | {child.spec.name} for child in living)
@@ -172,7 +172,7 @@ class Supervisor:
         self._group.create_task(self._follow(child))
 
     def _prefix(self, spec: NodeSpec) -> str:
-        """What stands before the lines of its log."""
+        """Return the prefix that marks a log line as coming from the node `spec`."""
         if self._options.log_format == "json":
             return ""
         colour = _COLOURS[self._specs.index(spec) % len(_COLOURS)]
@@ -244,12 +244,12 @@ class Supervisor:
             self._kill()
 
     def _on_hangup(self, terminal_closed: bool) -> None:
-        """The end, or a changed configuration, which each process reads itself."""
+        """Handle SIGHUP: stop if the terminal was closed, or else have each node reload its configuration."""
         if terminal_closed:
             self._on_stop_signal()
             return
         for child in self._living():
-            if child.ready or child.waits_at:  # Before that, the signal would end it.
+            if child.ready or child.waits_at:  # Skip a node that is still starting, because SIGHUP would end it.
                 child.process.send_signal(signal.SIGHUP)
 
     async def _stop(self) -> int:
@@ -306,12 +306,12 @@ _writer = cache(LineWriter)
 
 
 def _write(descriptor: int, text: str) -> None:
-    """Never waits: with a paused terminal or a full pipe, nodes must still be restarted and stopped."""
+    """Write `text` without blocking, so that a paused terminal or a full pipe cannot stall the supervisor."""
     _writer(descriptor).write(text.encode(errors="backslashreplace"))
 
 
 def describe_exit(code: int) -> str:
-    """An exit status in words."""
+    """Describe a process's exit status in words."""
     if code < 0:
         try:
             return f"killed by {signal.Signals(-code).name}"
@@ -326,7 +326,7 @@ async def _copy_log(child: Child, stream: asyncio.StreamReader) -> None:
 
 
 async def _lines(stream: asyncio.StreamReader) -> Any:
-    """Lines, of bounded length: the excess of a longer one is dropped."""
+    """Yield the lines of `stream`. An overlong line is truncated."""
     while True:
         try:
             line = await stream.readline()

@@ -1,4 +1,4 @@
-"""up: a whole cluster on this machine, one process a node, or several (`--workers`); `supervisor` runs them."""
+"""`up`: run a whole cluster on this machine, with one process for each node or worker."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from quorate.server.cluster.cluster_file import mark_served
 from quorate.server.directory.private_files import close_to_others, keep_private
 
 _KEPT_FROM_NODES = frozenset({"QUORATE_PASSWORD", "QUORATE_SECRET"})
-"""Variables that are kept from the nodes: they have both from the cluster's file."""
+"""Environment variables that the nodes do not inherit, because they read both values from the cluster file."""
 
 
 @click.command(

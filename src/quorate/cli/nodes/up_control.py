@@ -16,11 +16,11 @@ import msgspec
 from quorate.node.reports.local_control import ACTIONS, MAY_FOLLOW, LocalNode, LocalNodes, LocalRefusal, LocalState
 
 END_TIMEOUT_S = 5.0
-"""How long a killed process may take to be gone."""
+"""How long to wait for a killed process to exit."""
 
 
 class ControlledChild(Protocol):
-    """A node's process, as the supervisor has it."""
+    """The parts of the supervisor's `Child` that fault injection needs."""
 
     process: asyncio.subprocess.Process
     ready: bool
@@ -31,7 +31,8 @@ class ControlledChild(Protocol):
 
 
 class Control:
-    """Handles requests that nodes pass on. `children`: by name; `start` restarts one; `say` prints a line."""
+    """Carries out the fault requests that nodes pass on. `start` restarts one of `children`, and `say` prints a
+    line."""
 
     def __init__(
         self,

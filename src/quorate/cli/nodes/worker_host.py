@@ -1,8 +1,7 @@
-"""The processes of a host with several workers (`quorate start --workers K`), and their command lines.
+"""Runs a host with several workers (`quorate start --workers K`), and builds their command lines.
 
-Each worker is an ordinary `quorate start` with its own name, directory and ports, plus the host's options. This module
-decides only what a worker cannot decide alone: their number, which is permanent; their consecutive addresses; and how a
-new directory becomes a member:
+Each worker is an ordinary `quorate start` with its own name, directory and ports. This module decides their number,
+which is permanent, their consecutive addresses, and how a new directory becomes a member:
 
     a new host                          founds a cluster of its workers, as `quorate up` does
     --cluster FILE                      becomes the members n4.1, n4.2, … of that file, if the host is n4
@@ -10,12 +9,9 @@ new directory becomes a member:
     --peers HOST:PORT,…                 the workers of all these hosts, equally many on each, found a cluster
     a worker that lost its directory    resumes its identity from the other workers' cluster file, and is refilled
 
-The last rule takes precedence over --join. A service repeats the same command at every start, and must neither add a
-second n4.2 nor found a new cluster.
+The last rule takes precedence over --join, because a service repeats the same command at every start.
 
-Rejected: threads or several loops in one process (one interpreter uses one core); forking after the start (a store and
-a loop do not survive a fork); one port for all workers with `SO_REUSEPORT` (clients must be able to address a key's
-replica).
+Workers cannot share a port through `SO_REUSEPORT`, because clients must be able to address a key's replica.
 """
 
 from __future__ import annotations
@@ -61,11 +57,11 @@ _OWN_FLAGS = frozenset(
     {"name", "data", "workers", "cluster", "join", "peers", "new_cluster", "password", "secret"}
     | {f"{kind}_{what}" for kind in KINDS for what in ("listen", "advertise")}
 )
-"""Settings that are worked out for each worker, or that others must not see on a command line."""
+"""Settings that are not copied to a worker's command line, because they differ for each worker or are secret."""
 
 
 def has_workers(configuration: NodeConfiguration) -> bool:
-    """Is this about a host with several workers? Raises `StartupError` if one node is asked for where several are."""
+    """True if the host runs several workers. Raises `StartupError` if one node is configured for such a directory."""
     known = read_host_file(Path(configuration.data)) if configuration.data else None
     if known is not None and configuration.workers == 1:
         raise _other_number(Path(configuration.data), known.name, known.workers)
@@ -93,7 +89,7 @@ def run_host(configuration: NodeConfiguration, config_path: Path | None, flags: 
 
 
 class WorkerHost:
-    """The workers of one host, in the directory that this process holds the lock of."""
+    """The workers of one host. This process must hold the lock of their common data directory."""
 
     def __init__(
         self,
@@ -129,7 +125,7 @@ class WorkerHost:
             self._found()
 
     def specs(self) -> list[NodeSpec]:
-        """The workers for a supervisor."""
+        """Return a description of each worker's process for the supervisor."""
         specs = []
         for index in range(1, self.workers + 1):
             options = self.options(index)
@@ -139,7 +135,7 @@ class WorkerHost:
         return specs
 
     def options(self, index: int) -> list[str]:
-        """What `quorate start` is given for one worker."""
+        """Return the options of `quorate start` for the worker `index`."""
         options = ["--name", worker_name(self.name, index), "--data", str(self._path_of(index)), "--workers", "1"]
         if self._config_path is not None:
             options += ["--config", str(self._config_path)]
@@ -167,7 +163,7 @@ class WorkerHost:
             click.echo(click.style(f"{what}: ", bold=True) + text, err=True)
 
     def _begin(self) -> None:
-        """The directory is no host's yet: see that it can become one, and make it so."""
+        """Set up a new directory for this host's workers, after checking that it can be used for that."""
         if self._directory.identity() is not None or self._directory.candidate() is not None:
             raise StartupError(
                 f"{self._path} is the data directory of one node, which cannot be split among workers: leave --workers "
@@ -204,7 +200,7 @@ class WorkerHost:
         self.name, self.workers = known.name, known.workers
 
     def _makes_cluster(self) -> bool:
-        """Is there nothing that the workers could be members of?"""
+        """True if the workers must found a new cluster, because no option or file names an existing one."""
         configuration = self._configuration
         if configuration.join or configuration.peers or configuration.cluster or self._directory.cluster_path.exists():
             return False
@@ -213,7 +209,7 @@ class WorkerHost:
         return not any(path.exists() for path in paths)
 
     def _found(self) -> None:
-        """Make a cluster of the workers."""
+        """Found a cluster whose members are this host's workers."""
         _, told = self._addresses_of_first()
         nodes = [
             (worker_name(self.name, index), {kind: _shifted(told[kind], index, kind) for kind in KINDS})
@@ -222,7 +218,7 @@ class WorkerHost:
         write_cluster_file(self._directory.cluster_path, make_cluster(self._configuration, nodes))
 
     def _check_ports(self) -> None:
-        """All ports of all workers are different, and free. Raises `StartupError`."""
+        """Raise `StartupError` unless the ports of all workers are distinct and free."""
         listen, _ = self._addresses_of_first()
         taken: dict[str, str] = {}
         for index in range(1, self.workers + 1):
@@ -258,7 +254,8 @@ class WorkerHost:
         return {name: _shifted(text, index, name) for name, text in given.items() if text}
 
     def _membership(self, index: int) -> dict[str, str]:
-        """By what this worker becomes a member, if it is none yet: see the module's text."""
+        """Return the options by which the worker `index` becomes a member, following the table at the top of this
+        module."""
         path, configuration = self._path_of(index), self._configuration
         joins = {"join": ",".join(configuration.join)} if configuration.join else {}
         if configuration.peers:
@@ -273,7 +270,7 @@ class WorkerHost:
         if not (path / "candidate.json").exists():
             known_by = self._file_that_knows(worker_name(self.name, index))
             if known_by is not None:
-                # An empty text overrules the file of --config.
+                # The empty strings override `join` and `peers` in the configuration file.
                 return {"cluster": str(known_by), "join": "", "peers": ""}
         if not joins and not given and not (path / "candidate.json").exists():
             raise StartupError(
@@ -283,7 +280,7 @@ class WorkerHost:
         return {**given, **joins}
 
     def _file_that_knows(self, name: str) -> Path | None:
-        """The newest cluster file of this host or its workers that has this member. Older ones may have old secrets."""
+        """Return the host's newest cluster file that lists the member `name`. Older ones may have outdated secrets."""
         paths = [self._directory.cluster_path]
         paths += [self._path_of(index) / "cluster.json" for index in range(1, self.workers + 1)]
         versions = {
@@ -301,7 +298,7 @@ class WorkerHost:
 
 
 def _shifted(address: str, index: int, what: str) -> str:
-    """`address` for worker `index`: each has the port after the one before it."""
+    """Return `address` with its port raised by `index`, which is the address of that worker."""
     host, port = parse_address(address, what)
     if port + index - 1 > PORT_MAX:
         raise StartupError(f"{what} {address}: worker {index} would need port {port + index - 1}, above {PORT_MAX}")
@@ -309,7 +306,7 @@ def _shifted(address: str, index: int, what: str) -> str:
 
 
 def _as_option(name: str, setting: Any) -> list[str]:
-    """A setting as `quorate start` takes it: {"grace_s": 5} is --grace 5."""
+    """Convert a setting to options of `quorate start`: `grace_s` with the value 5 becomes --grace 5."""
     option = {"grace_s": "--grace", "http_hosts": "--http-host"}.get(name, "--" + name.replace("_", "-"))
     if setting is True:
         return [option]

@@ -9,7 +9,7 @@ from quorate.net.address import join_address, split_address
 
 
 def host_lines(hosts: Sequence[tuple[str, Sequence[Mapping[str, str]]]]) -> list[str]:
-    """A line about where each of `hosts` listens: (its name, what → address of each worker)."""
+    """Return a line with the addresses of each host. Each item of `hosts` has a name, and the ports of each worker."""
     labels = {"client": "clients", "http": "HTTP", "peer": "peers"}
     return [
         f"{name}  "
@@ -19,7 +19,7 @@ def host_lines(hosts: Sequence[tuple[str, Sequence[Mapping[str, str]]]]) -> list
 
 
 def addresses_text(addresses: Sequence[str]) -> str:
-    """["127.0.0.1:7401", "127.0.0.1:7402"] → "127.0.0.1:7401-7402"; what has no such order is listed."""
+    """Format consecutive addresses as a range, such as "127.0.0.1:7401-7402", and any others as a list."""
     try:
         parts = [split_address(address) for address in addresses]
     except CallerError:

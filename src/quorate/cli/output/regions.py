@@ -10,21 +10,21 @@ from quorate.dynamo.ring.ring import shown_region
 
 Document = dict[str, Any]
 BEHIND_SHOWN_S = 5.0
-"""Writes that wait for a region for longer are a problem."""
+"""A region is reported as a problem if writes have been queued for it for longer than this."""
 
 
 def column(members: Iterable[Document]) -> tuple[str, ...]:
-    """The title of the column with each member's region, if there are several."""
+    """Return the title of the region column, or an empty tuple if all `members` are in one region."""
     return ("region",) if len({member.get("region", "") for member in members}) > 1 else ()
 
 
 def cell(member: Document, title: tuple[str, ...]) -> tuple[str, ...]:
-    """What is in this column for `member`."""
+    """Return the region of `member` for its table row, or an empty tuple if the table has no region column."""
     return (shown(member.get("region", "")),) if title else ()
 
 
 def print_regions(document: Document) -> None:
-    """A table of the regions in the document of KV.STATUS, and how far each is behind the others."""
+    """Print a table of the regions in a KV.STATUS document, with the replication lag of each."""
     regions = document.get("regions", [])
     if not regions:
         return
@@ -36,7 +36,7 @@ def print_regions(document: Document) -> None:
 
 
 def regions_behind(document: Document) -> list[str]:
-    """A line for each region for which writes of another one wait."""
+    """Return a warning line for each region that lags behind another one."""
     return [
         f"{shown_region(region['region'])} is {duration_text(behind['hints_s'])} behind {shown_region(other)}:"
         f" {behind['hints']} writes wait"
@@ -47,14 +47,14 @@ def regions_behind(document: Document) -> list[str]:
 
 
 def delay_text(delay_ms: float) -> str:
-    """81.4 → "81 ms"; 0.42 → "0.4 ms"."""
+    """Format a delay: 81.4 becomes "81 ms", and 0.42 becomes "0.4 ms"."""
     if delay_ms >= 1_000:
         return f"{delay_ms / 1_000:.1f} s"
     return f"{delay_ms:.0f} ms" if delay_ms >= 10 else f"{delay_ms:.1f} ms"
 
 
 def arrivals_text(regions: dict[str, Document]) -> str:
-    """ "Other regions have a write after: us 81 ms, ap 150 ms."."""
+    """Describe how long a write takes to reach the other regions: "us 81 ms, ap 150 ms"."""
     known = [
         f"{shown_region(region)} {delay_text(one['delay_ms'])}" for region, one in regions.items() if one["delay_ms"]
     ]

@@ -15,7 +15,7 @@ _FIELDS = ("name", "host", "client_address", "peer_address")
 
 
 def shortened(document: Any) -> tuple[Any, list[str]]:
-    """`document` without the common ends of its names, hosts and addresses, and these ends."""
+    """Return `document` with the common domain removed from its names, hosts and addresses, and the removed domains."""
     found: dict[str, set[str]] = {field: set() for field in _FIELDS}
     for field, text in _texts(document):
         found[field].add(text.rpartition(":")[0] if field.endswith("_address") else text)
@@ -40,7 +40,7 @@ def common_end(names: Iterable[str]) -> str:
 
 
 def _texts(document: Any) -> Iterator[tuple[str, str]]:
-    """(field, text) of all fields that name a host."""
+    """Yield the name and value of every field in `document` that contains a host name."""
     for value in document.values() if isinstance(document, dict) else document:
         if isinstance(value, dict | list):
             yield from _texts(value)

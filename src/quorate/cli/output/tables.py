@@ -29,7 +29,7 @@ _STATE_STYLES = {"up": "green", "fenced": "red", "silent": "yellow", "unreachabl
 
 
 def show_document(document: Any, as_json: bool, as_text: Callable[[Any], None]) -> None:
-    """Print what a node answered: as it is, or by `as_text`, on a screen with short names."""
+    """Print `document` as JSON, or with `as_text`. On a terminal, the text form has shortened host names."""
     if as_json:
         click.echo(json.dumps(document, indent=1))
         return
@@ -41,7 +41,7 @@ def show_document(document: Any, as_json: bool, as_text: Callable[[Any], None]) 
 
 
 def printable_document(document: Any) -> Any:
-    """A copy in which no text has control characters."""
+    """Return a copy of `document` in which all control characters are escaped."""
     if isinstance(document, dict):
         return {printable_document(name): printable_document(value) for name, value in document.items()}
     if isinstance(document, list):
@@ -58,7 +58,7 @@ def screen_width() -> int | None:
 
 @contextmanager
 def progress_bar(total: float, width: int = 40, time_left: bool = False) -> Iterator[Callable[[float, str], None]]:
-    """Gives `show(completed, text)`, which moves a bar on a terminal, and does nothing elsewhere."""
+    """Yield a function `show(completed, text)` that updates a progress bar. Without a terminal, it does nothing."""
     if not sys.stderr.isatty():
         yield lambda completed, text: None
         return
@@ -84,7 +84,7 @@ def table_of(*columns: str) -> Table:
 
 
 def show_table(table: Table, by_importance: bool = False) -> None:
-    """Print it on stdout. `by_importance`: if the screen is too narrow, leave out the last columns."""
+    """Print `table` on stdout. With `by_importance`, leave out the last columns if the screen is too narrow."""
     from rich.console import Console  # noqa: PLC0415
 
     for column in table.columns:
@@ -100,8 +100,7 @@ def show_table(table: Table, by_importance: bool = False) -> None:
 
 
 def show_line(text: str, mark: str = "") -> None:
-    """Print a sentence on stdout, wrapped at the words, after a `mark` in colour. Commands in `backquotes` stay in one
-    piece, to be copied."""
+    """Print `text` on stdout after a coloured `mark`, and wrap it. Commands in `backquotes` are never split."""
     text = mark + printable(text)
     width = screen_width()
     if width is not None:
@@ -112,19 +111,19 @@ def show_line(text: str, mark: str = "") -> None:
 
 
 def coloured_state(state: str) -> Text:
-    """A node's state, in the colour of how bad it is."""
+    """Return a node's state, coloured by its severity."""
     from rich.text import Text  # noqa: PLC0415
 
     return Text.assemble((printable_line(state), _STATE_STYLES.get(state, "yellow")))
 
 
 def shown(value: object) -> str:
-    """A field of a document; a dash if there is nothing in it."""
+    """Format a value for a table, with a dash for a missing one."""
     return "–" if value is None or value == "" else str(value)
 
 
 def size_text(size_bytes: int) -> str:
-    """1536 → "1.5 KiB"."""
+    """Format a size for people: 1536 becomes "1.5 KiB"."""
     size = float(size_bytes)
     for unit in ("bytes", "KiB", "MiB"):
         if size < 1024:
@@ -134,7 +133,7 @@ def size_text(size_bytes: int) -> str:
 
 
 def duration_text(seconds: float) -> str:
-    """90 → "1.5 min"."""
+    """Format a duration for people: 90 becomes "1.5 min"."""
     for size, unit in ((86_400, "d"), (3_600, "h"), (60, "min")):
         if seconds >= size:
             return f"{seconds / size:.1f} {unit}"

@@ -30,7 +30,7 @@ from quorate.node.restore.coverage import straddles_conversion, uncovered_partit
 from quorate.server.backups.parts import Backup, backup_ids, chosen_backup, decode_metadata, read_backup, verify
 
 NODES_AT_ONCE: Final = 1_024
-"""All of a cluster: copies that were made at the same time have the most in common."""
+"""All nodes are asked concurrently, up to this many, so that their copies are from nearly the same time."""
 
 folder_argument = click.argument("folder", metavar="DEST", type=LocalPath())
 
@@ -112,7 +112,7 @@ def create_command(
 def _parts(
     members: list[dict[str, Any]], password: str | None, start: list[str], silent: set[str], copied: threading.Event
 ) -> dict[str, dict[str, Any]]:
-    """Have all members but the `silent` write their parts. Sets `copied` when all have a copy of their store."""
+    """Have all members except the `silent` ones write their parts. Set `copied` once all have copied their stores."""
     found: dict[str, dict[str, Any]] = {
         name: {"state": "failed", "reason": "the node did not answer"} for name in silent
     }
@@ -137,7 +137,7 @@ def _parts(
 def _part(
     member: dict[str, Any], password: str | None, start: list[str], on_progress: Callable[[str, dict[str, Any]], None]
 ) -> dict[str, Any]:
-    """One node's part, from its beginning to its end."""
+    """Start one member's part of the backup, follow its progress, and return its final state."""
     try:
         with Link(member["client_address"], password) as link:
             found: dict[str, Any] = link.document("KV.BACKUP", *start)
@@ -155,7 +155,7 @@ def _part(
 
 
 def _summary(parts: dict[str, dict[str, Any]], region: str | None) -> dict[str, Any]:
-    """What all parts came to; `region`: the only one that is backed up."""
+    """Summarise the nodes' results, and check that they cover all acknowledged writes, or those of one `region`."""
     done = [part for part in parts.values() if part["state"] == "done"]
     uncovered = partitions = 1
     elsewhere: list[str] = []
@@ -189,7 +189,7 @@ def _summary(parts: dict[str, dict[str, Any]], region: str | None) -> dict[str, 
 def _prune(
     members: list[dict[str, Any]], password: str | None, path: str, keep: int, parts: dict[str, dict[str, Any]]
 ) -> list[str]:
-    """Have the nodes remove old backups; the ids of those."""
+    """Have the nodes remove all but the latest `keep` backups, and return the ids of the removed ones."""
     removed: set[str] = set()
     for member in members:
         if parts[member["name"]]["state"] == "done":
@@ -249,7 +249,8 @@ def list_command(folder: Path, as_json: bool) -> None:
 
 
 def _listed(folder: Path, backup_id: str) -> Backup:
-    """A backup of a newer version is listed without parts, so that it does not hide the others."""
+    """Read a backup for the list. One of a newer version is shown without parts, so that it does not hide the
+    others."""
     try:
         return read_backup(folder, backup_id)
     except NewerFormat as error:
@@ -278,7 +279,7 @@ def verify_command(folder: Path, backup_id: str | None, as_json: bool) -> int:
 
 
 def verify_with_progress(backup: Backup) -> None:
-    """Check the files, then read the records; with a bar."""
+    """Verify the checksums of the backup's files, and then read all its records, with a progress bar."""
     from quorate.server.backups.verification import read_records  # noqa: PLC0415 - loads RocksDB
 
     done = 0

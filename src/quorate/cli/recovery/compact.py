@@ -1,4 +1,4 @@
-"""`compact`: give back disk space now, on each node in turn. If it is interrupted, the current node finishes."""
+"""`compact`: free disk space now, on one node after another. If it is interrupted, the current node still finishes."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def compact_command(names: tuple[str, ...], node: str, password: str | None, as_
 
 
 def _compaction(address: str, password: str | None) -> Iterator[dict[str, Any]]:
-    """The progress of one node, until it has ended."""
+    """Start a compaction on the node at `address`, and yield its progress until it has ended."""
     try:
         with Link(address, password) as link:
             found = link.document("KV.COMPACT", "START")

@@ -1,4 +1,4 @@
-"""detach: copies of a cluster's data directories become a cluster of their own."""
+"""`detach`: turn copies of a cluster's data directories into a separate cluster."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def detach_command(data: Path, name: str, peers: tuple[str, ...], yes: bool, as_
 
 
 def _addresses(peers: tuple[str, ...]) -> dict[str, str]:
-    """Raises `UsageError`, `CallerError`."""
+    """Parse the NAME=HOST:PORT values of --peer. Raises `UsageError` or `CallerError`."""
     found: dict[str, str] = {}
     for peer in peers:
         node, separator, address = peer.partition("=")

@@ -1,7 +1,7 @@
-"""What `restore --merge` does with each bucket of a backup: leave it out, or name its source to the nodes.
+"""Decides for each bucket of a backup whether `restore --merge` loads it, and how the nodes merge it.
 
-Later deletes win in a merge. A bucket that was deleted or replaced as a whole has no tombstones to say so, and a merge
-would bring its old keys back, or mix them with a newer load. A read-only bucket would refuse them, and stop the rest.
+Later deletes win in a merge, but a bucket that was deleted or replaced as a whole has no tombstones. Merging it would
+revive its old keys, so it is left out. So is a read-only bucket, which would refuse the records.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ NAMES_SHOWN_MAX: Final = 20
 
 
 class LeftOut:
-    """`state` is a node's reply to `KV.RESTORE BEGIN`. `resumes`: the merge continues an interrupted restore."""
+    """Tracks the buckets that a merge leaves out.
+
+    `state` is a node's reply to `KV.RESTORE BEGIN`. `resumes` is true if the merge continues an interrupted restore.
+    """
 
     def __init__(self, backed_up: ClusterMetadata, state: dict[str, Any], resumes: bool) -> None:
         self._table = backed_up.bucket_epochs
@@ -36,7 +39,7 @@ class LeftOut:
         self.reasons: dict[bytes, str] = {}
 
     def reason(self, source: bytes, target: bytes) -> str:
-        """Why bucket `source` does not go to `target`; empty if it does."""
+        """Return why the bucket `source` cannot be merged into `target`, or an empty string if it can."""
         name = target.hex()
         if name in self._read_only:
             return "it is read-only"
@@ -45,11 +48,13 @@ class LeftOut:
         return ""
 
     def is_replaced(self, bucket: bytes) -> bool:
-        """True if it was deleted or replaced after the backup. The empty name stands for buckets without an entry."""
+        """True if `bucket` was deleted or replaced after the backup. The empty name means all buckets that the ring
+        omits."""
         return bool(self._live) and self._live.get(bucket.hex(), self._live[""]) != self._table.entry(bucket).live
 
     def skips(self, source: bytes, target: bytes) -> bool:
-        """Call once for each record of bucket `source` that would go to `target`."""
+        """True if a record of `source` must not be loaded into `target`. Call it once for each record, as it counts
+        them."""
         reason = self.reason(source, target)
         if not reason:
             return False
@@ -74,7 +79,7 @@ def check_no_bucket_returns(backup: Backup, state: dict[str, Any], bucket: bytes
     backed_up = backup.newest.cluster()
     left_out = LeftOut(backed_up, state, resumes=False)
     names = {bucket} if bucket else backup.buckets
-    if len(names) >= BUCKETS_LISTED_MAX:  # The backup has more.
+    if len(names) >= BUCKETS_LISTED_MAX:  # The backup's list of buckets was truncated, so it may have others.
         names = {*names, *backed_up.bucket_epochs.buckets, *map(bytes.fromhex, state.get("live", ()))}
     read_only = state.get("read_only", ())
     if found := [name or b"*" for name in sorted(names) if left_out.is_replaced(name) and name.hex() not in read_only]:
@@ -87,10 +92,10 @@ def check_no_bucket_returns(backup: Backup, state: dict[str, Any], bucket: bytes
 def check_deletes_are_known(
     backup: Backup, states: Sequence[dict[str, Any]], same_name: bool, now_s: float, has_keys: Callable[[], bool]
 ) -> None:
-    """Raises `CallerError` if the loaded buckets may have forgotten later deletes. `has_keys()`: one of them has any.
+    """Raise `CallerError` if the target may have collected the tombstones of deletes made after the backup.
 
-    Buckets of another cluster, or with another name, can only have got the backup's keys from an earlier restore. If
-    they are empty, or their cluster has collected no tombstones since the backup, it only warns.
+    `has_keys()` is true if a target bucket holds data. Buckets of another cluster or name can only have the backup's
+    keys from an earlier restore. If they are empty, or no tombstones were collected since the backup, it only warns.
     """
     ring, state = backup.newest.cluster().ring, states[0]
     is_own = same_name and state.get("cluster_id") == ring.cluster_id
@@ -107,8 +112,8 @@ def check_deletes_are_known(
 
 
 class Sources:
-    """Where the records of each bucket come from (`node.restore.merged_backups`). `states`: each member's, as in
-    `LeftOut`."""
+    """Classifies the origin of each bucket's records for the nodes. `states` are their replies to `KV.RESTORE
+    BEGIN`."""
 
     def __init__(self, backup: Backup, states: Sequence[dict[str, Any]]) -> None:
         self._backed_up = backup.newest.cluster()
@@ -120,7 +125,7 @@ class Sources:
         return any(table.properties(bucket).serialised for table in self._tables)
 
     def of(self, source: bytes, target: bytes) -> Source | None:
-        """None if the nodes are to merge the records unchecked."""
+        """Return the origin of the records of `source` when merged into `target`, or None if they need no checks."""
         if not self._compares:
             return None
         if not self.had_registers(source):

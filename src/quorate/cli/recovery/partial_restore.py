@@ -1,7 +1,7 @@
-"""Refuse a restore that could load part of a transaction.
+"""Refuses a restore that could load only part of a transaction.
 
-Each key that a transaction wrote together with others has a trace (`node.transactions.traces`). So only buckets with
-traces in the backup matter. Feature level 2 left none, so all its `conflicts=none` buckets count as having them.
+Each key that a transaction wrote together with others carries a *trace* flag, so only buckets with traces matter.
+Feature level 2 wrote no traces, so all its `conflicts=none` buckets count as having them.
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ from quorate.server.backups.parts import Backup
 
 
 class PartialRestore:
-    """`source` and `target` are empty for the whole cluster. The checks raise `CallerError`, unless `accepted`."""
+    """Checks one restore for partial transactions. The checks raise `CallerError`, unless the risk is `accepted`.
+
+    `source` and `target` are the bucket's old and new name, or empty for the whole cluster.
+    """
 
     def __init__(self, backup: Backup, source: bytes, target: bytes, left_out: LeftOut, accepted: bool) -> None:
         self._backup = backup
@@ -28,7 +31,7 @@ class PartialRestore:
         self._loaded = [one for one in traced if source in (b"", one) and not left_out.reason(one, target or one)]
 
     def check_backup(self) -> None:
-        """Are the loaded records whole, and all that their transactions wrote?"""
+        """Check that the backup is complete, and that the restore includes all buckets that shared transactions."""
         backup, loaded = self._backup, self._loaded
         if loaded and backup.uncovered()[0]:
             raise _refusal(loaded, "The backup may lack some of their writes", "choose a complete backup")
@@ -43,7 +46,10 @@ class PartialRestore:
         return bucket in self._loaded
 
     def check_result(self, displaced: int) -> None:
-        """`displaced`: how many keys of such buckets have another value. A node that restarts forgets its hold."""
+        """Check after the load that no key of a transactional bucket kept another value. `displaced` counts such keys.
+
+        Clients can write them despite the hold, because a node that restarts forgets it.
+        """
         if displaced:
             raise CallerError(
                 f"clients wrote {displaced} keys before they were restored, so transactions may be half-applied in "
@@ -51,7 +57,8 @@ class PartialRestore:
             )
 
     def check_merge(self, is_empty: Callable[[bytes], bool], holds_writes: bool) -> None:
-        """A key that the cluster has keeps its value, and the other keys of its transaction get the backup's."""
+        """Check that a merge cannot mix the cluster's value of one key with the backup's values of the same
+        transaction."""
         targets = [self._target or one for one in self._loaded]
         if targets and not holds_writes:
             raise _refusal(targets, "Keys that clients write keep their values", "leave out --no-hold-writes")
@@ -60,7 +67,7 @@ class PartialRestore:
 
 
 def with_trace(body: bytes) -> bytes:
-    """The record `body` of a bucket in `Backup.untraced`, so that the cluster notes that bucket."""
+    """Add a trace to the record `body`, so that the cluster learns that its bucket may have had transactions."""
     return body if trace_in(body) == ANY else encode_register(decode_record(body), NO_BALLOT, trace=ANY)
 
 

@@ -56,7 +56,7 @@ def repair_command(bucket: str | None, node: str, password: str | None, as_json:
 def _pass(
     member: dict[str, Any], password: str | None, arguments: list[bytes], on_progress: OnProgress
 ) -> dict[str, Any]:
-    """One node's pass from its beginning to its end."""
+    """Start a repair pass on one node, follow its progress, and return its final state."""
     try:
         with Link(member["client_address"], password) as link:
             found: dict[str, Any] = link.document("KV.REPAIR", "START", *arguments)
@@ -72,7 +72,7 @@ def _pass(
 
 
 def summary(passes: dict[str, dict[str, Any]], seconds: float) -> dict[str, Any]:
-    """What all nodes' passes came to; `repaired` counts a record once for each replica that took it."""
+    """Add up the results of all nodes' passes. `repaired` counts a record once for each replica that received it."""
     received = sum(found.get("received", 0) for found in passes.values())
     sent = sum(found.get("sent", 0) for found in passes.values())
     return {
@@ -111,7 +111,8 @@ def _share(done: int, total: int) -> str:
 
 
 def progress_of(found: dict[str, Any]) -> float:
-    """How much of a node's pass is done, 0 to 1: the scan counts as half, the comparisons as the other half."""
+    """Return the progress of a node's pass, from 0 to 1. The scan counts as one half, and the comparisons as the
+    other."""
     verified: float = found["verified"] / max(1, found["partitions"])
     peers = found["peers"].values()
     compared = sum(

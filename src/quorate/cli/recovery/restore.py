@@ -64,11 +64,12 @@ from quorate.server.backups.reader import BackupReader
 from quorate.server.backups.verification import BUCKETS_LISTED_MAX
 
 CONCURRENCY: Final = 8
-"""Batches on the way."""
+"""The number of batches that are in flight at the same time."""
 
 
 class _Job(NamedTuple):
-    """What to load. `source` and `target` are empty for the whole cluster."""
+    """Describes one restore. `source` and `target` are the bucket's old and new name, or empty for the whole
+    cluster."""
 
     backup: Backup
     source: bytes
@@ -132,7 +133,8 @@ def restore_command(
     backup = chosen_backup(folder, backup_id)
     _check(backup, incomplete)
     if source and source not in backup.buckets and len(backup.buckets) < BUCKETS_LISTED_MAX:
-        raise _no_keys(backup, source)  # Before the target gets the properties of a bucket that does not exist.
+        # Fail early, before the target gets the properties of a bucket that does not exist.
+        raise _no_keys(backup, source)
     _restore(backup, source, target, merge, replace, incomplete, **how)
 
 
@@ -158,7 +160,7 @@ def _restore(
         empty = begin(target)
         if hold_writes or (empty and not (merge or replace)):
             stack.enter_context(writes_held(members, password, [target]))
-            empty = begin(target)  # A client may have written before the hold.
+            empty = begin(target)  # Check again, because a client may have written before the hold began.
         _check_empty(empty or merge or replace, target)
         states = _states(backup, members, password, target) if merge else []
         left_out = LeftOut(backup.newest.cluster(), states[0] if states else {}, resumes=bool(hold_writes))
@@ -174,7 +176,8 @@ def _restore(
         held = _buckets_to_hold(job, node, password) if merge else []
         if held and hold_writes is None:
             stack.enter_context(writes_held(members, password, held))
-            whole.check_merge(begin, holds_writes=True)  # A client may have written before the hold.
+            # Check again, because a client may have written before the hold began.
+            whole.check_merge(begin, holds_writes=True)
         restore_indexes(backup.newest.cluster().indexes, source, target, node, password)
         added, has_users = _users(backup, empty and not source if users is None else users, node, password)
         loader = (_replace if replace else _load)(job, node, password)
@@ -189,13 +192,13 @@ def _restore(
 
 
 def _report(job: _Job, loader: _Loader, as_json: bool, **more: object) -> None:
-    """Show what was restored, and then raise `CallerError` if that is not all."""
+    """Print the result, and then raise `CallerError` if any records were too large to be restored."""
     show_document({"id": job.backup.id, **loader.document(), **more}, as_json, partial(_print, not job.source))
     loader.check_sizes("so they are missing")
 
 
 def _buckets(bucket: str | None, new_name: str | None, both_modes: bool) -> tuple[bytes, bytes]:
-    """(source, target); empty for the whole cluster."""
+    """Check the options, and return the names of the source and target bucket. Both are empty for the whole cluster."""
     if both_modes:
         raise click.UsageError("give --merge or --replace, not both")
     if new_name is not None and bucket is None:
@@ -227,7 +230,7 @@ def _check_nothing_returns(job: _Job, states: list[Any], is_empty: Callable[[byt
 
 
 def _users(backup: Backup, wanted: bool, node: str, password: str | None) -> tuple[list[str], bool]:
-    """(the users that were added, whether the cluster has any)"""
+    """Add the backup's users if `wanted`. Return their names, and whether the cluster now has any users."""
     with Link(node, password) as link:
         added = restore_users(backup.users, link) if wanted else []
         return added, bool(link.document("KV.USERS"))
@@ -236,7 +239,7 @@ def _users(backup: Backup, wanted: bool, node: str, password: str | None) -> tup
 def _properties(
     job: _Job, empty: bool, is_empty: Callable[[bytes], bool], replace: bool, node: str, password: str | None
 ) -> dict[bytes, BucketSettings]:
-    """Returns those that must wait for the swap."""
+    """Apply the backup's bucket properties, and return those that can only be set after the swap of `--replace`."""
 
     def keeps_keys(bucket: bytes) -> bool:
         return not empty and not is_empty(bucket)
@@ -247,14 +250,14 @@ def _properties(
 
 
 def _buckets_to_hold(job: _Job, node: str, password: str | None) -> list[bytes]:
-    """The buckets in which a merge must hold writes."""
+    """Return the buckets that must refuse clients' writes during a merge."""
     with Link(node, password) as link:
         conflicts = present_conflicts(job.backup, job.target, link)
     return buckets_to_hold(conflicts, lambda name: job.sources.had_registers(job.source or name))
 
 
 def _replace(job: _Job, node: str, password: str | None) -> _Loader:
-    """Load a staged bucket generation, and swap it in if it is whole."""
+    """Load the backup into a staged epoch, and make that epoch live if the load is complete."""
     with replacing(job.target, node, password) as staged:
         loader = _load(job, node, password, staged)
         loader.check_sizes("so nothing was replaced")
@@ -283,7 +286,7 @@ def _no_keys(backup: Backup, bucket: bytes) -> NotFound:
 
 
 def _how_to_continue(job: _Job) -> str:
-    if job.merge:  # With --hold-writes, it would also load the buckets that it has left out.
+    if job.merge:  # Do not suggest --hold-writes here: it would also load the buckets that this merge has left out.
         return "To continue, run the same command again"
     if job.backup.traces:
         return "To start again, run the same command with --replace"
@@ -291,7 +294,8 @@ def _how_to_continue(job: _Job) -> str:
 
 
 def _check(backup: Backup, incomplete: bool) -> None:
-    """Raises `CallerError` if the readable copies are not enough."""
+    """Verify the backup. Raises `CallerError` if it is unusable, or may lack acknowledged writes and not
+    `incomplete`."""
     verify_with_progress(backup)
     for name in dict.fromkeys([*backup.missing, *backup.problems]):
         how = "using what is readable in" if name in backup.readable else "without"
@@ -307,7 +311,7 @@ def _check(backup: Backup, incomplete: bool) -> None:
 
 
 def _members(backup: Backup, node: str, password: str | None) -> list[dict[str, Any]]:
-    """Raises `CallerError` if the cluster cannot take this backup."""
+    """Return the cluster's members. Raises `CallerError` if its feature level is too low for this backup."""
     with Link(node, password) as link:
         level = int(link.document("KV.STATUS").get("feature_level", FIRST_LEVEL))
         _check_level(backup, level)
@@ -315,12 +319,13 @@ def _members(backup: Backup, node: str, password: str | None) -> list[dict[str, 
 
 
 def _begin(backup: Backup, members: list[dict[str, Any]], password: str | None, bucket: bytes) -> bool:
-    """Prepare every member; is there nothing in the bucket, or in the cluster? Raises `Unavailable` if one is away."""
+    """Prepare all members for the restore, and return True if `bucket`, or the cluster, is empty. Raises
+    `Unavailable`."""
     return all(state["empty"] for state in _states(backup, members, password, bucket))
 
 
 def _states(backup: Backup, members: list[dict[str, Any]], password: str | None, bucket: bytes) -> list[Any]:
-    """Each member's reply to `KV.RESTORE BEGIN`."""
+    """Send `KV.RESTORE BEGIN` to every member, and return their replies. Raises `Unavailable` if one is down."""
     epoch = max(part.epochs for part in backup.readable.values())
     states = []
     for member in members:
@@ -358,11 +363,11 @@ class _Loader:
         self._staged = staged
         self.reader = reader
         self.count = 0
-        """Records that the cluster has stored."""
+        """The number of records that the cluster has stored."""
         self.outcomes: Counter[str] = Counter()
-        """Of `node.restore.restored_keys`."""
+        """The number of keys for each outcome that the nodes report, such as "restored" or "written_since"."""
         self.displaced = 0
-        """Keys with another value than the backup's, in buckets that must be whole."""
+        """The number of keys in transactional buckets that kept another value than the backup's."""
         self.too_large = 0
         self._incomplete = job.incomplete
         self.tables: list[bytes] = []
@@ -390,7 +395,7 @@ class _Loader:
             )
 
     async def run(self, node: str, password: str | None) -> None:
-        """Raises `Unavailable` if the cluster stays away."""
+        """Send all records to the cluster. Raises `Unavailable` if the cluster stays unavailable."""
         batches = self._batches()
         with progress_bar(self.reader.partitions, time_left=True) as show_bar:
 
@@ -409,7 +414,8 @@ class _Loader:
                 await asyncio.gather(*(work() for _ in range(CONCURRENCY)))
 
     def _batches(self) -> Iterator[tuple[Iterable[tuple[Command, bytes]], int, bool]]:
-        """Commands to send one after the other, each with a bucket in it; their number of records; `must_be_whole`."""
+        """Yield each batch: its commands with their buckets, its number of records, and whether its bucket is
+        transactional."""
         batches = {(one, whole): _Batch(self._action(one)) for one in (None, *Source) for whole in (False, True)}
         for stored_key, stored in self.reader.records():
             self._partition, bucket, key = split_storage_key(stored_key)
@@ -441,7 +447,7 @@ class _Loader:
 
 
 class _Batch:
-    """The records or pages of one command."""
+    """Collects the records or pages for one KV.RESTORE command."""
 
     def __init__(self, action: list[bytes]) -> None:
         self._action = action
@@ -459,7 +465,7 @@ class _Batch:
         self.count += 1
 
     def command(self, safety: Safety = Safety.READ) -> tuple[Command, bytes]:
-        """It goes to a replica of the first key, which most others of the batch have in common."""
+        """Return the command and its bucket. It is routed by its first key, whose replicas most of the batch shares."""
         first, payload = self._arguments[0], encode(b"KV.RESTORE", *self._action, *self._arguments)
         return Command("KV.RESTORE", payload, bytes, safety, slot_of_name(first)), split_name(first)[0]
 
@@ -467,7 +473,10 @@ class _Batch:
 def _with_pages(
     action: list[bytes], name: bytes, pages: Iterator[bytes], body: bytes
 ) -> Iterator[tuple[Command, bytes]]:
-    """One node must get all of them. `Safety.ONCE` chooses the first replica."""
+    """Yield the commands that send a large collection's pages and then its record.
+
+    One node must receive all of them, and `Safety.ONCE` routes each to the key's first replica.
+    """
     batch = _Batch(action)
     for encoded in chain(pages, [body]):
         if not batch.has_room(encoded):

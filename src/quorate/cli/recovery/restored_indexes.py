@@ -1,4 +1,4 @@
-"""The indexes and change feeds of a backup: create them in the cluster that it is loaded into, which builds them."""
+"""Creates the indexes and change feeds of a backup in the target cluster, which then builds them."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from quorate.node.indexes.declarations import IndexTable
 
 
 def restore_indexes(table: IndexTable, source: bytes, target: bytes, node: str, password: str | None) -> None:
-    """If `source` is not empty, only the indexes of this bucket, for bucket `target`.
+    """Create the indexes in `table`. If `source` is not empty, create only that bucket's indexes, on `target`.
 
-    DynamoDB's tables declare their indexes themselves, from their descriptions.
+    The indexes of DynamoDB tables are skipped, because tables declare them from their own descriptions.
     """
     for bucket, indexes in table.items():
         for index in indexes if source in (b"", bucket) else ():

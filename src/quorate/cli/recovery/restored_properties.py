@@ -1,13 +1,10 @@
-"""Bucket properties of a backup: set them in the cluster that it is loaded into.
+"""Applies the bucket properties of a backup to the target cluster.
 
-Buckets for which this cluster has set any properties keep them. So do the defaults if the cluster holds data, as they
-also apply to buckets that the backup does not have. The command reports what differs, and how to change it.
-A merge changes neither `conflicts` nor `ttl` of a bucket that has keys.
-
-Properties apply to all generations of a bucket. So `--replace` must not harm the present keys with them: clients use
-those until the swap, and after a failure or a rollback.
-
-What a bucket inherited from the defaults is set for the bucket itself if it would inherit something else here.
+- A bucket whose properties were set in the target cluster keeps them, and so do the defaults of a cluster with data.
+  The command reports the differences.
+- A merge changes neither `conflicts` nor `ttl` of a bucket that has keys.
+- `--replace` must not harm the current keys, which clients use until the swap, and again after a rollback.
+- A property that a bucket inherited is set explicitly if the target cluster has another default.
 """
 
 from __future__ import annotations
@@ -29,7 +26,7 @@ from quorate.dynamo.ring.buckets import DEFAULTS, NOTHING_SET, BucketSettings, B
 _QUORUM: Final = ("n", "r", "w")
 _OTHERS: Final = ("conflicts", "ttl", "durability", "strict")
 _REGIONS: Final = ("regions",)
-"""The cluster may have others."""
+"""Properties that are not restored, because the target cluster may have other regions."""
 
 
 def restore_properties(
@@ -42,12 +39,12 @@ def restore_properties(
     keeps_keys: Callable[[bytes], bool] = lambda bucket: False,
     replaces: bool = False,
 ) -> dict[bytes, BucketSettings]:
-    """Set the properties in `table`; if `source` is not empty, only those of this bucket, for bucket `target`.
+    """Set the properties in `table`. If `source` is not empty, set only those of that bucket, on `target`.
 
-    `empty`: the cluster, or the bucket, holds no data. `new`: buckets of the backup that hold no data here; it is read
-    only if the defaults differ. `keeps_keys(bucket)`: it has keys that stay. What the cluster is too small for is
-    reported, and left out. If the restore `replaces` the keys, it returns what `set_after_swap` must set, and raises
-    `CallerError` before any change if they would be converted.
+    `empty` is true if the target holds no data. `new` lists the backup's buckets that are empty here, and
+    `keeps_keys(bucket)` is true if a bucket has keys that stay. Properties that the cluster is too small for are
+    reported and skipped. If the restore `replaces` the keys, it returns the settings for `set_after_swap`, and raises
+    `CallerError` before any change if the current keys would be converted.
     """
     defaults = link.question("KV.DEFAULTS")
     wanted = {DEFAULTS: table.defaults, **table.buckets}
@@ -75,9 +72,9 @@ def restore_properties(
 
 
 def _put_off(in_use: Mapping[bytes, BucketSettings], present: Mapping[str, Any]) -> dict[bytes, BucketSettings]:
-    """The lifetimes that would end clients' writes earlier. Raises `CallerError` for a conversion that can lose data.
+    """Return the `ttl` settings that must wait for the swap, because they would expire clients' writes earlier.
 
-    Only `lww` has nothing to lose: `siblings` loses values, and `none` the isolation of running transactions.
+    Raises `CallerError` for a change of `conflicts` that would drop siblings, or break the isolation of transactions.
     """
     for bucket, settings in in_use.items():
         if present["conflicts"] != "lww" and settings.conflicts not in (None, present["conflicts"]):
@@ -92,14 +89,14 @@ def _put_off(in_use: Mapping[bytes, BucketSettings], present: Mapping[str, Any])
 
 
 def set_after_swap(later: Mapping[bytes, BucketSettings], node: str, password: str | None) -> None:
-    """Set what `restore_properties` has returned."""
+    """Apply the settings that `restore_properties` has postponed until after the swap."""
     for bucket, settings in later.items():
         with ClusterLink(node, password) as link:
             _set(bucket, settings, True, link)
 
 
 def restore_read_only(table: BucketTable, source: bytes, target: bytes, node: str, password: str | None) -> None:
-    """Make the buckets read-only that were. This comes last, because it refuses the restore's own writes."""
+    """Restore the `read_only` property. This is the last step, because it would refuse the restore's own writes."""
     for bucket, settings in table.buckets.items():
         if settings.read_only and source in (b"", bucket):
             with ClusterLink(node, password) as link:
@@ -107,7 +104,8 @@ def restore_read_only(table: BucketTable, source: bytes, target: bytes, node: st
 
 
 def _affects_keys(settings: BucketSettings, present: Mapping[str, Any]) -> bool:
-    """Other `conflicts` would drop siblings, and another `ttl` would let clients' writes expire."""
+    """True if `settings` would change `conflicts`, which can drop siblings, or `ttl`, which can expire clients'
+    writes."""
     return any(getattr(settings, name) not in (None, present[name]) for name in ("conflicts", "ttl"))
 
 
@@ -115,10 +113,11 @@ def _effective(table: BucketTable, bucket: bytes, defaults: Mapping[str, Any]) -
     """The settings that give `bucket` the properties it had, in a cluster with these `defaults`."""
     settings, had = table.settings(bucket), table.properties(bucket)
     names = [name for name in _OTHERS if getattr(had, name) != defaults[name]]
-    if had.serialised or defaults["conflicts"] == "none":  # Then `conflicts` decides about `strict`.
+    # With `conflicts=none`, `strict` is implied and cannot be set.
+    if had.serialised or defaults["conflicts"] == "none":
         names = [name for name in names if name != "strict"] + ["strict"] * (had.strict and not had.serialised)
     changes = {name: getattr(had, name) for name in names}
-    # Quorums that only followed the number of hosts go on doing so.
+    # A quorum that followed the number of hosts in the old cluster should follow it in the new one too.
     inherited = [] if settings.n is not None else ["n"] if had.serialised else _QUORUM
     chosen = {name: getattr(table.defaults, name) for name in inherited if getattr(settings, name) is None}
     if any(value not in (None, defaults[name]) for name, value in chosen.items()):

@@ -12,7 +12,7 @@ from quorate.node.users.users import DIGEST_BYTES, SALT_BYTES, PasswordHash, Use
 
 
 def restore_users(users: Users, link: Link) -> list[str]:
-    """Returns the names of those that were added."""
+    """Add those of `users` that the cluster lacks, and return their names."""
     present = link.document("KV.USERS")
     added = sorted(name for name in users if name not in present)
     for name in added:

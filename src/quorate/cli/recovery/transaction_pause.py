@@ -1,4 +1,5 @@
-"""Pauses transactions on several keys while the nodes copy their stores (`node.transactions.backup_pause`)."""
+"""Pauses multi-key transactions while the nodes copy their stores, so that a backup has each one whole or not at
+all."""
 
 from __future__ import annotations
 
@@ -13,7 +14,7 @@ from quorate.base.errors import CallerError, Forbidden, QuorateError
 from quorate.cli.connections.link import Link
 
 _REPLY_TIMEOUT_S: Final = 3.0
-"""Less than a pause lasts, so that one silent node does not let it lapse on the others."""
+"""The wait for a node's reply. It is shorter than a pause, so one silent node cannot let the others' pauses expire."""
 _RENEW_INTERVAL_S: Final = 1.0
 
 
@@ -21,7 +22,7 @@ _RENEW_INTERVAL_S: Final = 1.0
 def transactions_paused(
     members: list[dict[str, Any]], password: str | None, copied: threading.Event
 ) -> Iterator[set[str]]:
-    """Pause until `copied` is set. Gives the names of the members that did not answer: their copies would not fit."""
+    """Pause transactions until `copied` is set. Yield the members that did not answer, which must not write a part."""
     with ThreadPoolExecutor(len(members)) as pool:
         answers = list(pool.map(partial(_tell, "DRAIN", password), members))
         if not any(answer and answer["needed"] for answer in answers):
@@ -45,14 +46,14 @@ def transactions_paused(
 
 
 def _tell(stage: str, password: str | None, member: dict[str, Any]) -> dict[str, Any] | None:
-    """None: the member did not answer."""
+    """Send one `stage` of the pause to `member`. Return its reply, or None if it did not answer."""
     try:
         with Link(member["client_address"], password, _REPLY_TIMEOUT_S) as link:
             answer: dict[str, Any] = link.document("KV.BACKUP", "PAUSE", stage)
             return answer
     except Forbidden:
         raise
-    except CallerError:  # It writes no backups.
+    except CallerError:  # This node cannot write backups, so it needs no pause.
         return {"needed": False}
     except QuorateError:
         return None

@@ -1,4 +1,4 @@
-"""Keeps clients from writing while a backup is loaded (`node.restore.write_holds`)."""
+"""Makes the nodes refuse clients' writes while a backup is being loaded."""
 
 from __future__ import annotations
 
@@ -17,24 +17,25 @@ from quorate.server.backups.verification import BUCKETS_LISTED_MAX
 
 _HOLD_MS: Final = 30_000
 _RENEW_INTERVAL_S: Final = 1.0
-"""Short, because a node that restarts forgets its hold."""
+"""How often the hold is renewed. The interval is short, because a node that restarts forgets its hold."""
 _BUCKETS_MAX: Final = 32
-"""Beyond this, all buckets are held."""
+"""If a restore needs to hold more buckets than this, it holds all buckets instead."""
 
 
 def present_conflicts(backup: Backup, target: bytes, link: Link) -> dict[bytes, str]:
-    """The buckets that a merge into `target` loads → their `conflicts` now. The empty name stands for all others."""
+    """Return the current `conflicts` of each bucket that a merge loads. The empty name stands for all other buckets."""
     configured, defaults = link.document("KV.BUCKETS"), link.document("KV.DEFAULTS")
     names = [target] if target else sorted(backup.buckets)
-    if len(names) >= BUCKETS_LISTED_MAX:  # The backup has more. The empty name has the defaults.
+    # The backup's list of buckets was truncated, so add the empty name, which stands for the rest.
+    if len(names) >= BUCKETS_LISTED_MAX:
         names = [b"", *(name.encode() for name in configured), *backup.newest.cluster().buckets.buckets]
     return {name: configured.get(name.decode(errors="replace"), defaults)["conflicts"] for name in names}
 
 
 def buckets_to_hold(conflicts: dict[bytes, str], had_registers: Callable[[bytes], bool]) -> list[bytes]:
-    """The buckets that have `conflicts=none`, now or in the backup. The empty name stands for all.
+    """Return the buckets that have `conflicts=none`, now or in the backup. The empty name stands for all buckets.
 
-    A merge cannot combine two values there. An INCR of a key that is not restored yet would replace the backup's count.
+    A merge cannot combine two values there: an INCR of a key that is not restored yet would replace the backup's count.
     """
     found = [name for name, present in conflicts.items() if present == "none" or had_registers(name)]
     return found if len(found) <= _BUCKETS_MAX else [b""]
@@ -54,7 +55,7 @@ def writes_held(members: list[dict[str, Any]], password: str | None, buckets: Se
         while not done.wait(_RENEW_INTERVAL_S):
             with suppress(QuorateError):
                 hold(member, _HOLD_MS)
-        with suppress(QuorateError):  # Then the hold expires.
+        with suppress(QuorateError):  # If this request fails, the hold expires automatically.
             hold(member, 0)
 
     with ThreadPoolExecutor(len(members)) as pool:

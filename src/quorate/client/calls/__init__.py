@@ -1,1 +1,1 @@
-"""Runs a command until it has a reply: applies `policy` to `connections`."""
+"""Runs a command until it has a reply, by applying the decisions of `policy` to the sockets of `connections`."""

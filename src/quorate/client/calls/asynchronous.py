@@ -53,17 +53,20 @@ class Session:
         self._timetable = Timetable(now_ms())
         self._keeper: asyncio.Task[None] | None = None
         self._deserted: dict[int, StreamNode] = {}
-        """Slot → the node that has a write of which the caller was cancelled. The next write goes there too, since a
-        node keeps their order."""
+        """For each slot, the node that still has a write whose caller was cancelled.
+
+        The slot's next write goes to the same node, so that it cannot overtake the cancelled one.
+        """
 
     def call_keeper(self) -> None:
-        """There may be something to do beside the calls. The task is started if there is none."""
+        """Wake up the housekeeping task, or start it if there is none."""
         self._attention.set()
         if self._keeper is None or self._keeper.done():
             self._keeper = self.traffic.loop.create_task(self._keep_house())
 
     def close(self) -> asyncio.Task[None] | None:
-        """Close everything; gives the task that is ending. To be called in the session's own loop."""
+        """Close all connections, and return the cancelled housekeeping task. Call this in the session's own event
+        loop."""
         self.closed = True
         keeper, self._keeper = self._keeper, None
         if keeper is not None:
@@ -78,7 +81,7 @@ class Session:
         return keeper
 
     async def execute(self, command: Command, bucket: bytes, total_ms: float) -> Reply:
-        """`AsyncCalls.execute`, in this session."""
+        """Run `command` within `total_ms`, with retries, and return its reply."""
         if self.closed:
             raise CallerError("the client is closed; connect again")
         self._budget.calls += 1
@@ -91,7 +94,7 @@ class Session:
         if node is None:
             return await self._pursue(None, command, bucket, None, 0.0, total_ms, started_ms)
         if not (node.connections or waited):
-            # Connecting takes turns of the loop, and this one may start many more calls.
+            # Queue the call: connecting takes several loop iterations, and this one may start many more calls.
             await self._wait_in_queue(command, bucket, total_ms)
             started_ms = monotonic() * 1000.0
         far_ms = self.router.far_ms(bucket, command)
@@ -117,7 +120,7 @@ class Session:
         return await self._pursue(node, command, bucket, reply, attempt_ms, total_ms, started_ms)
 
     def _first_choice(self, command: Command, bucket: bytes) -> StreamNode | None:
-        """The node for the first attempt; None: there is none."""
+        """Return the node for the first attempt of `command`, or None if no node is available."""
         node = self.router.choose(bucket, command)
         if self._deserted and command.safety is not Safety.READ:
             before = self._deserted.pop(command.slot, None)
@@ -126,7 +129,8 @@ class Session:
         return node
 
     async def _wait_in_queue(self, command: Command, bucket: bytes, total_ms: float) -> None:
-        """Wait in the queue, before the call's time limit starts. Raises the call's error if its turn never comes."""
+        """Wait for room among the requests in flight, before the call's time limit starts. Raises an error if none
+        comes."""
         joined_ms = now_ms()
         reason = await self.traffic.room(total_ms, retry=False)
         now = now_ms()
@@ -145,7 +149,7 @@ class Session:
         total_ms: float,
         started_ms: float,
     ) -> Reply:
-        """Go on after the first attempt, at `node`, gave `reply`."""
+        """Retry `command` according to the retry policy, after its first attempt at `node` failed with `reply`."""
         operation = Operation(self.router, self._budget, command, bucket, total_ms, started_ms)
         while True:
             if node is None:
@@ -168,9 +172,9 @@ class Session:
     async def _send(
         self, node: StreamNode, command: Command, attempt_ms: float, remaining_ms: float, retry: bool = False
     ) -> Reply:
-        """One attempt, with all that may have to come before it: connecting, and waiting for room.
+        """Make one attempt at `node`, including connecting and waiting for room among the requests in flight.
 
-        A `retry` takes the room of the attempt before it, which may still be in flight to a silent node.
+        A `retry` needs no room of its own: it takes that of the previous attempt, which may still be in flight.
         """
         deadline_ms = now_ms() + remaining_ms
         places = CALLS_IN_FLIGHT_MAX * 2 if retry else CALLS_IN_FLIGHT_MAX
@@ -197,13 +201,13 @@ class Session:
         return AttemptFailure(FailureKind.NOT_SENT, CLOSED)
 
     def _grow(self, node: StreamNode, now: float) -> None:
-        """Begin to open one more connection to `node`; not more often than once a second, if it cannot be had."""
+        """Start opening one more connection to `node`, at most once a second."""
         if node.opening is None and now >= node.grow_at_ms:
             node.grow_at_ms = now + 1_000
             self._open(node, node.connect_ms(PROBE_TIMEOUT_MS * 4))
 
     def _open(self, node: StreamNode, timeout_ms: float) -> asyncio.Task[AttemptFailure | None]:
-        """Begin to open a connection, unless that is under way already."""
+        """Start opening a connection to `node`, unless that is already in progress, and return the task."""
         if node.opening is None:
             if self._tls is not None or self.router.ring is None:
                 timeout_ms = max(timeout_ms, TLS_PATIENCE_MS)
@@ -215,15 +219,17 @@ class Session:
         return node.opening
 
     async def _connected(self, node: StreamNode, timeout_ms: float) -> AttemptFailure | None:
-        """Wait until `node` has a connection; the failure says why it has none."""
+        """Wait until `node` has a connection. Return None on success, or the failure."""
         opening = self._open(node, timeout_ms)
         began_ms = now_ms()
         self.traffic.connecting += 1
         try:
             await asyncio.wait([opening], timeout=timeout_ms / 1000)
             if not opening.done() and now_ms() - began_ms > timeout_ms + LONG_TURN_MS:
-                await asyncio.wait([opening], timeout=timeout_ms / 1000)  # The loop had no time for it.
-            if not opening.done() and self.router.ring is None:  # A seed may turn out to be very far away.
+                # Wait again, because the event loop was too busy to work on the connection.
+                await asyncio.wait([opening], timeout=timeout_ms / 1000)
+            # Keep waiting for a seed: before the ring is known, it may simply be very far away.
+            if not opening.done() and self.router.ring is None:
                 await asyncio.wait([opening], timeout=2 * node.distance_ms / 1000)
             if not opening.done() and self._first_login_ms() and node.heard_ms > began_ms:
                 await asyncio.wait([opening], timeout=self._first_login_ms() / 1000)
@@ -233,16 +239,17 @@ class Session:
             return AttemptFailure(FailureKind.NOT_SENT, f"no connection within {timeout_ms:.0f} ms")
         if opening.cancelled():
             return None
-        if opening.exception() is not None:  # What interrupted one call must not end another.
+        # An exception such as KeyboardInterrupt was meant for the call that opened the connection, not for this one.
+        if opening.exception() is not None:
             return AttemptFailure(FailureKind.NOT_SENT, "a signal handler interrupted the client")
         return opening.result()
 
     def _first_login_ms(self) -> float:
-        """How much longer a node may take that has answered, and judges the password for the first time."""
+        """Return the extra time that a node gets for a first login, because checking a password is slow."""
         return LOGIN_PATIENCE_MS if self._password is not None and self.router.cluster_id is None else 0.0
 
     async def _keep_house(self) -> None:
-        """Ask for newer rings, probe nodes in doubt, let figures fade; until the client is closed."""
+        """Poll for newer rings, probe suspected nodes and decay latency estimates, until the client is closed."""
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._timetable.wait_ms(self.router, now_ms()) / 1000):
@@ -252,7 +259,7 @@ class Session:
             self.traffic.check(now)
             self.router.fade(now)
             self.router.settle()
-            # What a signal handler raised in one of them has ended the loop already, and must not do so again.
+            # Ignore exceptions: one from a signal handler has already stopped the event loop, and must not do so again.
             await asyncio.gather(*(self._probe(node) for node in self.router.due_probes(now)), return_exceptions=True)
             if self._timetable.poll_is_due(self.router, now):
                 with contextlib.suppress(QuorateError):
@@ -264,7 +271,8 @@ class Session:
             node.probed()
 
     async def _ask(self, node: StreamNode, command: Command, timeout_ms: float) -> Reply:
-        """One attempt with its own timer, for the task that enforces the time limits of other calls."""
+        """Make one attempt with its own timer. The housekeeping task needs that, as it enforces other calls' time
+        limits."""
         timeout_ms += node.distance_ms
         more_ms = self._first_login_ms() + node.connect_ms(TLS_PATIENCE_MS)
         try:
@@ -274,9 +282,9 @@ class Session:
             return AttemptFailure(FailureKind.TIMED_OUT, f"no answer within {2 * timeout_ms:.0f} ms")
 
     async def connect(self, total_ms: float) -> None:
-        """Learn the ring for the first time; raises `Unavailable` or `CallerError`.
+        """Fetch the ring for the first time. Raises `Unavailable` or `CallerError`.
 
-        A seed that does not answer in its time goes on connecting while the others are asked: it may be far away.
+        A slow seed may be far away, so its connection attempt continues while the other seeds are tried.
         """
         pauses = Pauses(now_ms() + total_ms)
         seeds: list[StreamNode] = []
@@ -296,7 +304,7 @@ class Session:
                 node.retire()
 
     async def _find_region(self) -> None:
-        """With several regions: find out which one is the client's. The housekeeping measures those that take long."""
+        """Choose the client's region by measuring distances. Slow measurements are finished in the background."""
         began_ms = now_ms()
         regions, command = self.router.regions, commands.ping_command()
         measured = regions.to_measure(int(began_ms * 1000))
@@ -345,7 +353,7 @@ class AsyncCalls:
         self._password = password
         self._tls = tls
         self._session = Session(seeds, password, Router(StreamNode, region), tls)
-        """The one used last."""
+        """The session that was used most recently."""
         self._sessions = {self._session.traffic.loop: self._session}
 
     def __reduce__(self) -> NoReturn:
@@ -362,7 +370,7 @@ class AsyncCalls:
 
     @property
     def cluster_id(self) -> str:
-        """Of the cluster whose ring it has; empty before `start`."""
+        """The id of the connected cluster, or an empty string before `start`."""
         return self._session.router.cluster_id or ""
 
     def member_addresses(self) -> list[str]:
@@ -375,15 +383,16 @@ class AsyncCalls:
         for loop, session in list(self._sessions.items()):
             session.closed = True
             if not session.traffic.inherited:
-                with contextlib.suppress(RuntimeError):  # That loop is closed.
+                with contextlib.suppress(RuntimeError):  # That session's event loop is already closed.
                     loop.call_soon_threadsafe(session.close)
         if ending is not None:
-            await asyncio.wait([ending])  # Its error is irrelevant to the caller of `close`.
+            # Wait without raising: an error of the housekeeping task is irrelevant to the caller of `close`.
+            await asyncio.wait([ending])
 
     def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Awaitable[Reply]:
-        """Run `command` at the node that suits it best; gives a reply that it accepts, or raises.
+        """Run `command` on the best node, with retries, and return its reply.
 
-        Raises `CallerError`, `Unavailable`, `Overloaded` or `OutcomeUnknown`, each true.
+        Raises `CallerError`, `Unavailable`, `Overloaded` or `OutcomeUnknown`.
         """
         total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
         session = self._session
@@ -392,7 +401,7 @@ class AsyncCalls:
         return session.execute(command, bucket, total_ms)
 
     def _session_here(self) -> Session:
-        """The session of the running loop; a new one, with the same ring, if the client was not used here before."""
+        """Return the session of the running event loop. On first use in a loop, create one with the known ring."""
         loop = asyncio.get_running_loop()
         before, session = self._session, self._sessions.get(loop)
         if session is None or session.traffic.inherited:

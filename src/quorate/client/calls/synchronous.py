@@ -1,13 +1,11 @@
 """Runs the commands of the synchronous client, on the caller's thread.
 
 A `Session` holds the sockets and threads of one process. At its first call, a forked child creates its own session with
-the same ring. It takes no lock for that, because a thread of the parent may have held it. If two threads create a
-session at the same time, the later one stays.
+the same ring. It takes no lock for that, because a thread of the parent may have held it. `os.register_at_fork` is not
+used, because it does not run when uWSGI forks.
 
-Each session has a daemon thread for housekeeping, so calls never probe a node in doubt. The thread holds only a weak
+Each session has a daemon thread for housekeeping, so calls never probe a suspected node. The thread holds only a weak
 reference to the session, and ends when an unclosed client is collected.
-
-Rejected: `os.register_at_fork`. It does not run when uWSGI forks.
 """
 
 from __future__ import annotations
@@ -55,22 +53,23 @@ class Session:
         self._keeper: Thread | None = None
 
     def handshake(self) -> Handshake:
-        """For a connection that is opened now: the ring may have been learned since the last one."""
+        """Return the handshake for a new connection. It includes the cluster's id as soon as the ring is known."""
         return Handshake(self._password, self.router.cluster_id, self._tls)
 
     def call_keeper(self) -> None:
-        """There may be something to do beside the calls. The thread is started if there is none."""
+        """Wake up the housekeeping thread, or start it if there is none."""
         if self._attention.empty():
             self._attention.put(None)
         if self._keeper is None or not self._keeper.is_alive():
             self._keeper = Thread(
                 target=_keep_house, args=(weakref.ref(self), self._attention), name="quorate-client", daemon=True
             )
-            with contextlib.suppress(RuntimeError):  # The interpreter is shutting down: calls work without it.
+            # No thread can start while the interpreter shuts down, and calls work without housekeeping.
+            with contextlib.suppress(RuntimeError):
                 self._keeper.start()
 
     def keep_house(self) -> float:
-        """Do what is due beside the calls; gives the seconds until something may be due again."""
+        """Do the housekeeping that is due, such as polls and probes. Return the seconds until more may be due."""
         now = now_ms()
         self.router.fade(now)
         self.router.settle()
@@ -89,15 +88,14 @@ class Session:
                 self.learn_ring(PROBE_TIMEOUT_MS)
 
     def _ask(self, node: SocketNode, command: Command, timeout_ms: float) -> Reply:
-        """One attempt for which a node that is far away has more time."""
+        """Make one attempt at `node`, with extra time if the node is far away."""
         timeout_ms += node.distance_ms
         return node.exchange(command, timeout_ms, self.handshake, timeout_ms + node.connect_ms(TLS_PATIENCE_MS))
 
     def connect(self, total_ms: float) -> None:
-        """Learn the ring for the first time; raises `Unavailable` or `CallerError`.
+        """Fetch the ring for the first time. Raises `Unavailable` or `CallerError`.
 
-        Of several seeds, one that does not answer in its time is waited for while the others are asked: it may be far
-        away.
+        A slow seed may be far away, so its request continues while the other seeds are tried.
         """
         pauses = Pauses(now_ms() + total_ms)
         seeds: list[SocketNode] = []
@@ -122,7 +120,7 @@ class Session:
                 node.close()
 
     def _find_region(self) -> None:
-        """With several regions: find out which one is the client's. The housekeeping measures those that take long."""
+        """Choose the client's region by measuring distances. Slow measurements are finished in the background."""
         began_ms = now_ms()
         regions = self.router.regions
         measured = regions.to_measure(int(began_ms * 1000))
@@ -143,7 +141,8 @@ class Session:
     def _ask_beside(
         self, asked: dict[SocketNode, SimpleQueue[Reply]], patience_ms: float, node: SocketNode, command: Command
     ) -> Reply:
-        """Ask on a thread that is left behind if it takes too long. Its answer is taken when `node` is asked again."""
+        """Send a request on another thread, which continues after a timeout. The next request to `node` takes its
+        reply."""
         answer = asked.pop(node, None)
         began_ms = now_ms()
         if answer is None:
@@ -181,7 +180,7 @@ class Session:
             node.close()
 
     def disown(self) -> None:
-        """This is a child of the process whose session it is: close what was inherited, and disturb nothing."""
+        """Close the sockets that this forked child has inherited, without disturbing the parent's connections."""
         for node in self.router.everyone():
             node.disown()
 
@@ -221,9 +220,9 @@ class SyncCalls:
         self._own_session().close()
 
     def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
-        """Run `command` at the node that suits it best; gives a reply that it accepts, or raises.
+        """Run `command` on the best node, with retries, and return its reply.
 
-        Raises `CallerError`, `Unavailable`, `Overloaded` or `OutcomeUnknown`, each true.
+        Raises `CallerError`, `Unavailable`, `Overloaded` or `OutcomeUnknown`.
         """
         total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
         session = self._session
@@ -250,7 +249,7 @@ class SyncCalls:
             now = now_ms()
 
     def _own_session(self) -> Session:
-        """The session of this process; a new one if it was forked since."""
+        """Return this process's session. In a forked child, create a new one first."""
         session = self._session
         if session.process != getpid():
             inherited = session

@@ -1,10 +1,8 @@
 """The queue of calls that an asynchronous client cannot send yet, because too many are in flight.
 
-A program may start ten thousand calls in one turn of its event loop, and their waiting time then reveals nothing about
-the cluster. So a call's time limit starts when it leaves the queue. A queued call fails only if the queue has not moved
-for its whole time limit, or after `CALL_WAITING_MAX_MS`.
-
-The queue has no timers: the sweep in `streams` calls `give_up`.
+A program may start ten thousand calls at once, and their waiting time then reveals nothing about the cluster. So a
+call's time limit starts when it leaves the queue. A queued call fails only if the queue has not moved for its whole
+time limit, or after `CALL_WAITING_MAX_MS`. The queue has no timers: the sweep in `streams` calls `give_up`.
 """
 
 from __future__ import annotations
@@ -21,7 +19,7 @@ FULL: Final = f"{CALLS_WAITING_MAX} other calls of this client are waiting alrea
 
 
 class Waiting:
-    """A call in the queue. Its `turn` gets "" when it may go on, else the reason why it never will."""
+    """A queued call. Its future resolves to "" when the call may proceed, or to the reason why it has failed."""
 
     __slots__ = ("patience_ms", "since_ms", "turn", "until_ms")
 
@@ -32,24 +30,24 @@ class Waiting:
         self.until_ms = until_ms
 
     def gives_up_ms(self, moved_ms: float) -> float:
-        """When it gives up, if the queue has last moved at `moved_ms`."""
+        """Return the time at which this call times out, if the queue last moved at `moved_ms`."""
         return min(self.until_ms, max(self.since_ms, moved_ms) + self.patience_ms)
 
 
 class CallQueue:
-    """First come, first served, but for retries: they go first, since their time is running. Times are monotonic."""
+    """A FIFO queue of calls, except that retries go first, because their time limit is already running."""
 
     __slots__ = ("_look_at_ms", "calls", "moved_ms")
 
     def __init__(self) -> None:
         self.calls: deque[Waiting] = deque()
         self.moved_ms = 0.0
-        """When the last call was let in, or the loop was too busy to let one in."""
+        """When the queue last moved: a call was admitted, or the event loop was too busy to admit one."""
         self._look_at_ms = inf
-        """No call times out before this moment."""
+        """No queued call times out before this time, so `give_up` can skip its search until then."""
 
     def join(self, turn: asyncio.Future[str], now_ms: float, patience_ms: float, retry: bool) -> None:
-        """Wait at the end of the queue or, for a `retry` that has no more than `patience_ms` left, at its beginning."""
+        """Add a call at the end of the queue, or at the front if it is a `retry`, which waits at most `patience_ms`."""
         if len(self.calls) >= CALLS_WAITING_MAX:
             turn.set_result(FULL)
             return
@@ -61,7 +59,7 @@ class CallQueue:
         self._look_at_ms = min(self._look_at_ms, waiting.gives_up_ms(self.moved_ms))
 
     def let_in(self, room: int, now_ms: float) -> None:
-        """There is room for so many calls."""
+        """Admit up to `room` calls from the front of the queue."""
         while room > 0 and self.calls:
             turn = self.calls.popleft().turn
             if not turn.done():
@@ -78,7 +76,7 @@ class CallQueue:
         for waiting in self.calls:
             gives_up_ms = waiting.gives_up_ms(self.moved_ms)
             if waiting.turn.done():
-                continue  # It was cancelled.
+                continue  # The caller has cancelled this call.
             if gives_up_ms > now_ms:
                 left.append(waiting)
                 self._look_at_ms = min(self._look_at_ms, gives_up_ms)
@@ -88,7 +86,7 @@ class CallQueue:
         self.calls = left
 
     def close(self) -> None:
-        """Send all away: the client is closed."""
+        """Fail all queued calls, because the client is being closed."""
         while self.calls:
             turn = self.calls.popleft().turn
             if not turn.done():

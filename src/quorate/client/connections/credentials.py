@@ -9,13 +9,13 @@ from quorate.base.errors import CallerError
 
 
 class UserPassword(str):
-    """The password of `user`."""
+    """A password that also carries the name of its `user`."""
 
     user: str
 
 
 def credentials(user: str | None, password: str | None) -> str | None:
-    """The password to connect with; raises `CallerError` if there is a user without one."""
+    """Combine `user` and `password` into one value. Raises `CallerError` if a user has no password."""
     if not user:
         return password
     if password is None:
@@ -27,5 +27,5 @@ def credentials(user: str | None, password: str | None) -> str | None:
 
 
 def login_arguments(password: str) -> list[str]:
-    """Those of the command AUTH."""
+    """Return the arguments of the AUTH command: the password, after the user's name if it has one."""
     return [password.user, password] if isinstance(password, UserPassword) else [password]

@@ -1,10 +1,7 @@
-"""Names of hosts to addresses, within a time limit.
+"""Resolves host names within a time limit.
 
-`getaddrinfo` has no time limit of its own: it blocks for half a minute when a name server is away, and a call that has
-one second would wait for it. So a name is looked up on a thread of its own, which is left behind if it takes too long.
-Addresses need no look-up and no thread.
-
-Rejected: the event loop's executor. Look-ups that hang would fill it, and it belongs to the application.
+`getaddrinfo` can block for half a minute if a name server is down. So each lookup runs on its own thread, which is
+abandoned if it takes too long. The event loop's executor is not used, because hanging lookups would fill it.
 """
 
 from __future__ import annotations
@@ -18,17 +15,17 @@ from typing import Any
 from quorate.client.wire.protocol import AttemptFailure, FailureKind
 
 Address = tuple[socket.AddressFamily, tuple[Any, ...]]
-"""(family, what `socket.connect` takes)."""
+"""An address family, and the address in the form that `socket.connect` takes."""
 
 
 def addresses_of(host: str, port: int, flags: int = 0) -> list[Address]:
-    """Every address behind a name, the preferred first. Raises `OSError` or `UnicodeError` if there is none."""
+    """Resolve `host` to all its addresses, the preferred one first. Raises `OSError` or `UnicodeError`."""
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)
     return list(dict.fromkeys((family, address) for family, _, _, _, address in found))
 
 
 def numeric(host: str, port: int) -> list[Address]:
-    """The same without a look-up; empty if `host` is a name."""
+    """Return the address of `host` without a lookup if it is an IP address, or an empty list if it is a name."""
     try:
         return addresses_of(host, port, socket.AI_NUMERICHOST)
     except (OSError, UnicodeError):
@@ -36,7 +33,7 @@ def numeric(host: str, port: int) -> list[Address]:
 
 
 def look_up(host: str, port: int, answer: Callable[[list[Address] | Exception], None]) -> None:
-    """Call `answer` with the addresses, or with why there are none; later, and on another thread."""
+    """Resolve `host` on a new thread, which then calls `answer` with the addresses or the error."""
 
     def work() -> None:
         try:
@@ -49,13 +46,13 @@ def look_up(host: str, port: int, answer: Callable[[list[Address] | Exception], 
 
 
 def share_ms(remaining_ms: float, others: int) -> float:
-    """How long to try one address while `others` are left: one that never answers must leave time for them."""
+    """Return the time limit for connecting to one address, which leaves time for the `others` after it."""
     return remaining_ms / 2 if others else remaining_ms
 
 
 def not_connected(error: OSError | UnicodeError) -> AttemptFailure:
     """The failure of an attempt that could not resolve the name or connect."""
     errno = getattr(error, "errno", None)
-    # asyncio words its errors in its own way, and those of a look-up have negative numbers.
+    # Prefer the system's wording to asyncio's. Errors of a lookup have negative numbers, and keep their own text.
     reason = os.strerror(errno) if errno and errno > 0 else getattr(error, "strerror", None) or error
     return AttemptFailure(FailureKind.NOT_SENT, f"no connection: {reason}")

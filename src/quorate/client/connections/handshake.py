@@ -1,11 +1,10 @@
-"""The first commands on a new connection: log in, and check the node's cluster.
+"""The first commands on a new connection, which log in and check the node's cluster.
 
-Another cluster may start at the addresses of one that has ended, and would acknowledge the client's writes. So a
-connection carries no command until its node has named the expected cluster. Once for each connection is enough, because
-a connection ends with its process.
+Another cluster may have taken over a node's address, and would acknowledge the client's writes. So a connection carries
+no command until its node has named the expected cluster.
 
-The check also sends the client's clock, by which the node judges later writes (`Command.dated`). A node that stalled
-before reading it would take that clock to be slow, so the client repeats the check after a slow reply.
+The check also sends the client's clock, which the node uses to refuse late writes (`Command.dated`). A stalled node
+would misjudge that clock, so the client repeats the check after a slow reply.
 
 Invariants:
 - Both commands are sent in one write, so the handshake normally costs one round trip.
@@ -13,11 +12,7 @@ Invariants:
 - A node that cannot name its cluster is refused like one that names another.
 - Nodes check passwords slowly, and count wrong ones. So a PING first shows that the node responds, and the first login
   then gets `LOGIN_PATIENCE_MS`.
-- One node's refusal of the password is not final, because it may not have a new password yet. It becomes a
-  `CallerError` when no node accepts it.
-
-Rejected: the cluster id in every request, which would slow the hot path; fetching the ring instead of the id, which can
-take a hundred kilobytes instead of 32 bytes.
+- A refused password becomes a `CallerError` only if all nodes refuse it, as a new one may not have reached all yet.
 """
 
 from __future__ import annotations
@@ -32,7 +27,7 @@ from quorate.client.wire.commands import authentication_command, cluster_command
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, failure_of
 
 if TYPE_CHECKING:
-    from ssl import SSLContext  # It takes long to load, and few programs need it.
+    from ssl import SSLContext  # `ssl` is slow to import, and few programs need it.
 
 _ID_BYTES_SHOWN: Final = 64
 _TOLD_AT_FIRST: Final = (FailureKind.REFUSED, FailureKind.MALFORMED, FailureKind.OVERLOADED)
@@ -42,19 +37,19 @@ class Handshake(msgspec.Struct, frozen=True):
     """The commands for a new connection, and the check of their replies."""
 
     password: str | None = None
-    """None: the cluster is expected to ask for none."""
+    """The password to log in with, or None if the cluster has none."""
     cluster_id: str | None = None
-    """None: nothing is known yet, and any cluster is good."""
+    """The expected cluster id, or None before the first ring is known, when any cluster is accepted."""
     tls: SSLContext | None = None
-    """None: without encryption."""
+    """The TLS context, or None for an unencrypted connection."""
 
     @property
     def first_login(self) -> bool:
-        """Whether `ping_command` has to be answered before `commands` are sent, which then get more time."""
+        """True if this is the first login, which must be preceded by `ping_command`, and gets more time."""
         return self.password is not None and self.cluster_id is None
 
     def objection_to_ping(self, reply: Reply) -> AttemptFailure | None:
-        """As `objection`. A node that asks for the password is well."""
+        """Return the failure that the reply to PING shows, or None. A request for the password counts as success."""
         command = ping_command()
         if command.accepts(reply) or (failure := failure_of(command, reply)).kind is FailureKind.DENIED:
             return None
@@ -66,15 +61,15 @@ class Handshake(msgspec.Struct, frozen=True):
         return [*found, cluster_command()]
 
     def objection(self, replies: Sequence[Reply]) -> AttemptFailure | None:
-        """Why the connection must be closed; None: it may be used.
+        """Check the `replies` to `commands`. Return None if the connection is usable, or else the failure.
 
-        `replies` are those to `commands`, in order. They may end early with an `AttemptFailure`, or have one as a
-        surplus. `DENIED`: the password is refused. Before anything is known, `REFUSED` and `MALFORMED` say that
-        asking again is of no use, and `OVERLOADED` when to do so; else `NOT_SENT` is given.
+        The replies may end with an `AttemptFailure`. A refused password gives `DENIED`. Before the ring is known,
+        `REFUSED` and `MALFORMED` mean that retrying is useless, and `OVERLOADED` says when to retry. Anything else
+        gives `NOT_SENT`.
         """
         commands = self.commands()
         if self.cluster_id is not None and len(replies) >= len(commands):
-            # Check this first: a cluster without a password refuses ours, but still reports its name.
+            # Check the cluster id first: another cluster without a password refuses ours, but still reports its id.
             told = replies[len(commands) - 1]
             if isinstance(told, bytes) and told != self.cluster_id.encode():
                 shown = told[:_ID_BYTES_SHOWN].decode("ascii", "backslashreplace")

@@ -82,7 +82,8 @@ async def _run_handshake(
         took_ms = min(took_ms, now_ms() - now)
         if took_ms < way_ms + NODE_SILENT_AFTER_MS:
             break
-    if handshake.password is None:  # To judge one takes a node longer than the way.
+    # Measure the distance only without a password, because checking one takes longer than a round trip.
+    if handshake.password is None:
         node.farther(took_ms, not node.connections)
     return None
 
@@ -90,9 +91,9 @@ async def _run_handshake(
 async def _connect(
     node: StreamNode, traffic: Traffic, tls: SSLContext | None, deadline_ms: float, made: list[Connection]
 ) -> tuple[Connection, float]:
-    """(a connection to one of the addresses behind the node's name, how long the way there and back has taken).
+    """Connect to one of the node's addresses. Return the connection, and the round-trip time of the TCP connect.
 
-    All connections that it tried are put into `made`.
+    Every connection that was tried is added to `made`.
     """
     loop = traffic.loop
     addresses = numeric(node.host, node.port)
@@ -100,7 +101,7 @@ async def _connect(
         answer: asyncio.Future[list[Address] | Exception] = loop.create_future()
 
         def tell(found: list[Address] | Exception) -> None:
-            with suppress(RuntimeError):  # The loop was closed before the answer came.
+            with suppress(RuntimeError):  # The event loop was closed before the lookup finished.
                 loop.call_soon_threadsafe(_resolve, answer, found)
 
         look_up(node.host, node.port, tell)

@@ -43,7 +43,7 @@ _RECEIVE_BYTES = 65_536
 
 
 def now_ms() -> float:
-    """Monotonic milliseconds."""
+    """Return the monotonic time in milliseconds."""
     return monotonic() * 1000.0
 
 
@@ -56,13 +56,12 @@ class Connection:
         self._poll = select.poll()
         self._poll.register(connected, select.POLLIN | select.POLLERR | select.POLLHUP)
         self._decrypted = getattr(connected, "pending", None)
-        """With TLS: how many bytes were received that the poll no longer shows."""
+        """With TLS, a function that returns the number of decrypted bytes in the buffer, which `poll` does not see."""
 
     def usable(self) -> bool:
-        """Whether the node has kept the connection open; nothing may be waiting to be read.
+        """True if the node has neither closed this idle connection nor sent anything on it.
 
-        Asked before each use: it costs a microsecond, and turns most outcomes that would be unknown, because a
-        node's restart had closed the connection, into certain ones.
+        This check before each use keeps a node's restart from turning the next write's outcome into an unknown one.
         """
         return not self._poll.poll(0) and (self._decrypted is None or not self._decrypted())
 
@@ -71,10 +70,10 @@ class Connection:
         return self.exchange_all(payload, 1, timeout_ms)[-1]
 
     def exchange_all(self, payload: bytes, count: int, timeout_ms: float) -> list[Reply]:
-        """Send `count` commands in one piece and receive their replies.
+        """Send `count` commands in one write, and return their replies.
 
-        If the last item is an `AttemptFailure`, some replies did not come, or more than these came; the connection
-        must be closed.
+        If the last item is an `AttemptFailure`, there were too few or too many replies, and the connection must be
+        closed.
         """
         deadline_ms = now_ms() + timeout_ms
         replies: list[Reply] = []
@@ -95,7 +94,7 @@ class Connection:
         return replies
 
     def _receive(self, deadline_ms: float) -> Reply:
-        """The next reply; raises `OSError` or `hiredis.ProtocolError` if there is to be none."""
+        """Wait for the next reply. Raises `OSError` or `hiredis.ProtocolError` if the connection fails or times out."""
         received = 0
         while (reply := self._reader.gets()) is False:
             remaining_ms = deadline_ms - now_ms()
@@ -120,24 +119,25 @@ class SocketNode(Node):
     def __init__(self, address: str) -> None:
         super().__init__(address)
         self._idle: SimpleQueue[Connection | None] = SimpleQueue()
-        """None: a connection was closed, so another may be opened."""
+        """The idle connections. A None in the queue wakes a waiting thread, because it may now open a new
+        connection."""
         self._sockets: WeakSet[socket.socket] = WeakSet()
-        """All that are open, idle or not."""
+        """All open sockets to this node, whether idle or in use."""
         self._unfinished: SimpleQueue[SSLSocket] = SimpleQueue()
-        """Connected, and in the midst of the TLS handshake."""
+        """Sockets whose TLS handshake timed out, and which the next call continues."""
         self._closed = False
         self._way_ms = 0.0
-        """How long the kernel of the node's machine took to accept a connection: the way there and back, whatever the
-        node itself was doing."""
+        """The network's round-trip time, measured by the TCP connect, which does not depend on the node's load."""
         self.heard_ms = 0.0
-        """When the last reply came."""
+        """When the last reply from this node arrived, in monotonic milliseconds."""
 
     def exchange(
         self, command: Command, attempt_ms: float, new_handshake: Callable[[], Handshake], remaining_ms: float = 0.0
     ) -> Reply:
-        """One attempt at this node: a reply, or an `AttemptFailure`. `new_handshake` is called if it has to connect.
+        """Make one attempt at this node, and return the reply or an `AttemptFailure`.
 
-        Connecting to a node that is far away may take more than `attempt_ms`, up to `remaining_ms` in all.
+        `new_handshake` is called if a new connection is needed. Connecting to a distant node may exceed `attempt_ms`,
+        up to `remaining_ms`.
         """
         asked_ms = now_ms()
         try:
@@ -181,12 +181,13 @@ class SocketNode(Node):
         return reply
 
     def _note_wait(self, command: Command, since_ms: float) -> None:
-        """Waiting for a connection does not count towards a call's time limit while the node answers other calls."""
+        """Exclude the wait for a free connection from the call's time limit, provided that the node is answering
+        others."""
         if self.heard_ms > since_ms and command.waited_ms < CALL_WAITING_MAX_MS:
             command.waited_ms += now_ms() - since_ms
 
     def close(self) -> None:
-        """Close the idle connections; those in use close when they come back."""
+        """Close the idle connections. Those in use are closed when their calls end."""
         self._closed = True
         while not self._idle.empty():
             connection = self._idle.get()
@@ -196,7 +197,7 @@ class SocketNode(Node):
             self._drop(self._unfinished.get())
 
     def disown(self) -> None:
-        """Close what a forked child has inherited. The connections stay open, for the parent has them, too."""
+        """Close the sockets that a forked child has inherited. The parent's copies keep the connections open."""
         for inherited in list(self._sockets):
             inherited.close()
 
@@ -217,9 +218,9 @@ class SocketNode(Node):
         self._count()
 
     def _idle_connection(self, deadline_ms: float) -> Connection | None:
-        """A connection that can be used; None if there is none and another may be opened.
+        """Return a usable idle connection, or None if the caller may open a new one.
 
-        Raises `Empty` if all were in use until the deadline.
+        Raises `Empty` if all connections were in use until the deadline.
         """
         while True:
             try:
@@ -234,13 +235,10 @@ class SocketNode(Node):
                 self._drop(connection.socket)
 
     def _open(self, deadline_ms: float, last_ms: float, handshake: Handshake) -> Connection | AttemptFailure:
-        """A connection that has passed the handshake.
-
-        For a distant node, the limit extends from `deadline_ms` up to `last_ms`.
-        """
+        """Open a connection, and run the handshake. For a distant node, the deadline is extended up to `last_ms`."""
         deadline_ms = min(deadline_ms, last_ms)
         if (denial := self.recent_denial(now_ms())) is not None:
-            self._idle.put(None)  # Another thread may wait for the place that this one did not take.
+            self._idle.put(None)  # No connection was opened, so wake another thread that may be waiting to open one.
             return denial
         try:
             tls = handshake.tls
@@ -285,15 +283,16 @@ class SocketNode(Node):
             took_ms = min(took_ms, now_ms() - now)
             if took_ms < self._way_ms + NODE_SILENT_AFTER_MS:
                 break
-        if handshake.password is None:  # To judge one takes a node longer than the way.
+        # Measure the distance only without a password, because checking one takes longer than a round trip.
+        if handshake.password is None:
             self.farther(took_ms, len(self._sockets) == 1)
         return None
 
     def _encrypt(self, deadline_ms: float, tls: SSLContext) -> socket.socket:
-        """A connected socket with TLS.
+        """Connect a socket, and complete its TLS handshake.
 
-        A handshake that takes too long is completed by the next call. If each began its own, an overloaded node would
-        never complete one.
+        If the handshake times out, the next call continues it. If each call began anew, an overloaded node would finish
+        none.
         """
         encrypted: SSLSocket
         while True:
@@ -317,11 +316,12 @@ class SocketNode(Node):
                 raise
             except BaseException as error:
                 self._drop(encrypted)
-                if begun is None or not isinstance(error, OSError):  # The node may have closed an old one.
+                # If a continued handshake fails, the node may have closed it as too old, so a new one is worth trying.
+                if begun is None or not isinstance(error, OSError):
                     raise
 
     def _connect(self, deadline_ms: float) -> socket.socket:
-        """A socket that is connected to one of the addresses behind the node's name."""
+        """Resolve the node's name, and return a socket that is connected to one of its addresses."""
         addresses = numeric(self.host, self.port)
         if not addresses:
             answers: SimpleQueue[list[Address] | Exception] = SimpleQueue()

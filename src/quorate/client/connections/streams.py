@@ -1,17 +1,13 @@
-"""Connections of the asynchronous client: many requests at once on each, answered in order.
+"""Connections of the asynchronous client. Each pipelines many requests, which the node answers in order.
 
-The hot path. A request costs one future and one tuple; what is sent within one turn of the loop leaves in one write;
-time limits are kept, and silent nodes noticed, by one sweep over everything in flight, not by a timer per request.
+This is the hot path. A request costs one future and one tuple, and all requests of one loop iteration leave in one
+write. Instead of a timer for each request, a periodic *sweep* enforces time limits and notices silent nodes.
 
 Invariants:
-- replies come in the order of the requests, so a request whose caller has gone keeps its place until its reply came,
-  and the number in flight counts it;
-- every request gets exactly one answer: a reply, or an `AttemptFailure` that says whether it had left;
-- a connection that owes a reply for `CONNECTION_SILENCE_MS` past its time limit is closed;
-- so is one in whose midst a signal handler raised: which reply is whose could not be told any more.
-
-Rejected: `asyncio.wait_for` per request (a timer handle and several calls each), and streams with their buffers
-between transport and parser.
+- A cancelled request keeps its place until its reply arrives, and counts as in flight until then.
+- Every request gets exactly one answer: a reply, or an `AttemptFailure` that says whether it was sent.
+- A connection is closed if a reply is overdue by `CONNECTION_SILENCE_MS`.
+- A connection is closed if a signal handler raises in its code, because replies could no longer be matched to requests.
 """
 
 from __future__ import annotations
@@ -42,34 +38,34 @@ from quorate.client.wire.protocol import AttemptFailure, FailureKind, Reply, sen
 _SWEEP_INTERVAL_S: Final = 0.01
 _SWEEP_MISSED_MS: Final = 1_000
 LONG_TURN_MS: Final = 30
-"""A sweep that comes so long after it was planned, or a request that leaves so late, was held up by a busy loop."""
+"""If a sweep or a write is delayed by more than this, the event loop was busy, and the node is not to blame."""
 
 
 def now_ms() -> float:
-    """Monotonic milliseconds; finer than the loop's own time, which uvloop keeps in whole ones."""
+    """Return the monotonic time in milliseconds. uvloop's own clock has only whole milliseconds."""
     return monotonic() * 1000.0
 
 
 class Traffic:
-    """Everything in flight over all connections of a session: its number, its bound, and its time limits."""
+    """Counts and limits the requests in flight on all connections of a session, and enforces their time limits."""
 
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
         self.inherited = False
-        """This is a forked child of the process that made it; nothing here may be used."""
+        """True in a forked child, which must not use the parent's connections."""
         self.in_flight = 0
         self.connecting = 0
-        """Calls that wait for a connection; then they will be in flight."""
+        """The number of calls that are waiting for a connection, and will then be in flight."""
         self.connections: dict[Connection, None] = {}
-        """In the order of their making."""
+        """The open connections, as an ordered set with the oldest first."""
         self.queue = CallQueue()
         """Calls that wait for room among those in flight."""
         self.sweep_planned = False
         self._planned_ms = 0.0
         self._excused = False
-        """The last sweep came late, and has ended nothing."""
+        """True if the last sweep was delayed by a busy event loop, and so has timed out no request."""
         self.plain = isinstance(self.loop, asyncio.BaseEventLoop)
-        """The loop is one of asyncio's own, so `check_run` is needed."""
+        """True for asyncio's own event loops, which need `check_run`. uvloop does not."""
         self._run: object = None
         for other in list(_traffics):
             if other.loop.is_closed():
@@ -77,10 +73,11 @@ class Traffic:
         _traffics[self] = None
 
     def abandon(self) -> None:
-        """Close the sockets without their transports, which cannot be used: their loop is closed, or the parent's.
+        """Close the sockets without using their transports, whose event loop is closed or belongs to the parent
+        process.
 
-        To close the transport of a parent's socket would take it out of the parent's selector, which a child shares. So
-        something else is put in the socket's place.
+        Closing a transport would remove the socket from the selector that a child shares with its parent. So each
+        socket's descriptor is overwritten instead.
         """
         self.forget()
         nowhere = os.open(os.devnull, os.O_RDWR)
@@ -90,11 +87,12 @@ class Traffic:
         os.close(nowhere)
 
     def forget(self) -> None:
-        """Everything is closed."""
+        """Unregister this object, after all its connections have been closed."""
         _traffics.pop(self, None)
 
     async def room(self, timeout_ms: float, retry: bool = True) -> str:
-        """Wait in the queue until another request may leave; gives the reason if it never may."""
+        """Wait in the queue until another request may be sent. Return "" then, or the reason why the wait has
+        failed."""
         turn: asyncio.Future[str] = self.loop.create_future()
         self.queue.join(turn, now_ms(), timeout_ms, retry)
         if self.in_flight < CALLS_IN_FLIGHT_MAX and len(self.queue.calls) == 1:
@@ -113,12 +111,13 @@ class Traffic:
             self.queue.let_in(CALLS_IN_FLIGHT_MAX - self.in_flight - self.connecting, now_ms())
 
     def check_run(self) -> None:
-        """Trust no connection that owes replies since before the loop was stopped and run again.
+        """Close the connections that had requests in flight when the event loop was stopped and run again.
 
-        asyncio's own loops forget what they have just read, or how much they have just written, when a signal handler
-        raises `KeyboardInterrupt` there. The next reply would then be taken for that of another request.
+        asyncio's own loops can lose data if `KeyboardInterrupt` is raised during a read or write. A later reply would
+        then be matched to the wrong request.
         """
-        run = sys.get_asyncgen_hooks().firstiter  # A new object each time the loop is run.
+        # asyncio installs a new hook each time that the loop is run, so the hook identifies the run.
+        run = sys.get_asyncgen_hooks().firstiter
         if run is not self._run:
             self._run = run
             for connection in list(self.connections):
@@ -126,7 +125,7 @@ class Traffic:
                     connection.abort(FailureKind.LOST, "the event loop was stopped")
 
     def watch(self) -> None:
-        """Keep time limits for as long as something is in flight or waits."""
+        """Schedule sweeps, which enforce time limits, for as long as any request is in flight or queued."""
         if not self.sweep_planned:
             self.sweep_planned = True
             self._planned_ms = now_ms()
@@ -143,7 +142,8 @@ class Traffic:
         self.admit()
 
     def check(self, now: float) -> None:
-        """Put right what a signal handler that raised may have prevented: the count, and the next sweep."""
+        """Recount the requests and reschedule the sweep, in case an exception from a signal handler has skipped
+        either."""
         self.count()
         if (self.in_flight or self.queue.calls) and now - self._planned_ms > _SWEEP_MISSED_MS:
             self.sweep_planned = False
@@ -155,7 +155,7 @@ class Traffic:
         late = now - planned_ms > LONG_TURN_MS
         if late:
             self.queue.moved_ms = now
-        # Replies that arrived during a long turn of the loop may still be unread, so no call times out yet.
+        # After a long loop iteration, replies may have arrived but still be unread, so no call times out yet.
         self._excused = late and not self._excused
         for connection in list(self.connections):
             connection.flush()
@@ -170,7 +170,7 @@ class Traffic:
 
 
 _traffics: Final[dict[Traffic, None]] = {}
-"""Of this process, for a child to abandon."""
+"""All `Traffic` objects of this process, so that a forked child can abandon their sockets."""
 
 
 def _forked() -> None:
@@ -191,31 +191,31 @@ class StreamNode(Node):
         super().__init__(address)
         self.connections: list[Connection] = []
         self.grow_at_ms = 0.0
-        """Not before this moment is another connection opened beside those there are."""
+        """The earliest time at which an additional connection to this node may be opened."""
         self.heard_ms = 0.0
-        """When anything last came over any of the connections."""
+        """When any connection to this node last received data, in monotonic milliseconds."""
         self.opening: asyncio.Task[AttemptFailure | None] | None = None
         self.retired = False
-        """It takes no more requests, for it is no member any more."""
+        """True if the node has left the cluster, and gets no more requests."""
 
     def retire(self) -> None:
-        """The node is no member any more: what it owes it may still answer, and then its connections are closed."""
+        """Stop using a node that has left the cluster. Its connections close after their pending replies."""
         self.retired = True
         if self.opening is not None:
             self.opening.cancel()
         self.renew()
 
     def renew(self) -> None:
-        """Send nothing more over the present connections; each closes once it has answered what it owes."""
+        """Stop using the current connections. Each closes after its pending replies."""
         connections, self.connections = self.connections, []
         for connection in connections:
             connection.end()
 
     def best_connection(self, now: float) -> Connection | None:
-        """The connection for the next request; None if there is none that takes another.
+        """Return the connection for the next request, or None if none can take another.
 
-        The first one as long as its replies come: what one connection carries, one system call carries. Replies are in
-        order, so one that is late holds up all behind it; then another connection is better.
+        The first connection is preferred, because its requests share system calls. But replies come in order, so
+        another connection is used while the first is waiting for a late reply.
         """
         best: Connection | None = None
         for connection in self.connections:
@@ -228,19 +228,19 @@ class StreamNode(Node):
 
 
 Pending = tuple["asyncio.Future[Reply]", float, float]
-"""(future, sent, given up), both monotonic milliseconds."""
+"""A request in flight: its future, its send time and its deadline, in monotonic milliseconds."""
 
 
 class Connection:
-    """One connection to a node. Has what `asyncio.Protocol` asks for, and is none by name (see `quorate._compiled`)."""
+    """One connection to a node. It acts as an `asyncio.Protocol`, but a compiled class cannot inherit from that."""
 
     def __init__(self, node: StreamNode, traffic: Traffic) -> None:
         self.node = node
         self.pending: deque[Pending] = deque()
         self.blocked = False
-        """The socket takes no more for now."""
+        """True while the socket's send buffer is full."""
         self.ending = False
-        """Nothing more is sent here; it is closed with the last reply that it owes."""
+        """True if the connection takes no new requests, and will close after its last pending reply."""
         self._traffic = traffic
         self._loop = traffic.loop
         self._out: list[bytes] = []
@@ -255,18 +255,18 @@ class Connection:
         self._traffic.connections[self] = None
 
     def fileno(self) -> int:
-        """Of the socket; -1 if there is none any more."""
+        """Return the socket's file descriptor, or -1 if it is closed."""
         found = None if self._transport is None else self._transport.get_extra_info("socket")
         return -1 if found is None else int(found.fileno())
 
     def send(self, payload: bytes, attempt_ms: float, now: float) -> asyncio.Future[Reply]:
-        """Send at the end of this turn of the loop; the future gets the reply, or an `AttemptFailure`."""
+        """Queue `payload` for the end of this loop iteration. The future gets the reply, or an `AttemptFailure`."""
         traffic = self._traffic
         if traffic.plain:
             traffic.check_run()
         try:
             future: asyncio.Future[Reply] = self._loop.create_future()
-            if self.blocked:  # Since a moment ago, or the connection would not have been chosen.
+            if self.blocked:  # The send buffer has filled up since this connection was chosen.
                 future.set_result(AttemptFailure(FailureKind.NOT_SENT, "the connection was closed"))
                 return future
             self.pending.append((future, now, now + attempt_ms))
@@ -284,11 +284,11 @@ class Connection:
             raise
 
     def held_up(self, now: float) -> bool:
-        """Is the oldest request here waiting so long that whatever is sent now would wait behind it?"""
+        """True if the oldest request here has waited so long that a new one should use another connection."""
         return bool(self.pending) and now - self.pending[0][1] - self.node.distance_ms > HELD_UP_AFTER_MS
 
     def flush(self) -> None:
-        """Write what was sent."""
+        """Write all queued requests to the socket."""
         try:
             if self._out and now_ms() - self._out_since_ms > LONG_TURN_MS:
                 self._date_anew()
@@ -300,7 +300,7 @@ class Connection:
             raise
 
     def _date_anew(self) -> None:
-        """The time limits of what leaves now begin now: until here the loop was busy, perhaps with starting calls."""
+        """Restart the time limits of the queued requests, because a busy event loop has delayed their sending."""
         now, pending = now_ms(), self.pending
         for index in range(len(pending) - len(self._out), len(pending)):
             future, sent, given_up = pending[index]
@@ -354,7 +354,7 @@ class Connection:
             traffic.admit()
 
     def expire(self, now: float) -> None:
-        """Answer those whose time is up; close the connection if it is silent for too long."""
+        """Fail the requests whose deadline has passed, and close the connection if it has been silent for too long."""
         for future, sent, given_up in self.pending:
             if given_up <= now:
                 if now - given_up > CONNECTION_SILENCE_MS:
@@ -375,7 +375,7 @@ class Connection:
                 self.node.silent_ms = max(silent_ms, self.node.silent_ms)
 
     def eof_received(self) -> None:
-        """Nothing more comes; the loop closes the connection."""
+        """Handle the node's end of the stream by letting the event loop close the connection."""
 
     def pause_writing(self) -> None:
         self.blocked = True
@@ -388,7 +388,7 @@ class Connection:
         self._fail(FailureKind.LOST, f"the connection was lost ({exception or 'closed by the node'})")
 
     def end(self) -> None:
-        """Close once every reply that is owed has come; a node that stops answering is closed as any other."""
+        """Close the connection once all pending replies have arrived, or have timed out."""
         self.ending = True
         if not self.pending:
             self.abort(FailureKind.LOST, "the node left the cluster")
@@ -400,7 +400,7 @@ class Connection:
         self._fail(kind, message)
 
     def _fail(self, kind: FailureKind, message: str) -> None:
-        """Fail what is in flight. What had not yet left for the socket fails as certainly not done."""
+        """Fail all requests in flight with `kind`. Those that were not yet written fail as certainly not done."""
         self.blocked = True
         self.node.silent_ms = 0.0
         self._traffic.connections.pop(self, None)

@@ -14,13 +14,16 @@ from quorate.base.errors import CallerError
 
 SCHEMES: Final = {"quorate": False, "quorates": True}
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG", "HTTP_REQUEST")
-"""What OpenSSL makes of an answer that is not encrypted."""
+"""The errors that OpenSSL reports if the server does not use TLS."""
 
 
 def without_scheme(
     seeds: str | Sequence[str], chosen: ssl.SSLContext | bool | None
 ) -> tuple[list[str], ssl.SSLContext | None]:
-    """(the seeds as host:port, the TLS context or None). `chosen`: the argument `ssl`. Raises `CallerError`."""
+    """Return the seeds as host:port, and the TLS context or None. `chosen` is the `ssl` argument of `connect`.
+
+    Raises `CallerError`.
+    """
     addresses = []
     secure = None if chosen is None else chosen is not False
     for text in seeds.split(",") if isinstance(seeds, str) else seeds:
@@ -38,7 +41,7 @@ def without_scheme(
 
 
 def handshake_fault(error: Exception) -> str:
-    """Why the handshake failed, and what to do; empty if `error` has nothing to do with TLS."""
+    """Explain a failed TLS handshake, with the next step. Return "" if `error` is not about TLS."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the certificate of the node was refused: {error.verify_message}"
     if isinstance(error, ssl.SSLError) and (error.reason in _NO_TLS or isinstance(error, ssl.SSLEOFError)):

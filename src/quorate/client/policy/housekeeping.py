@@ -1,9 +1,9 @@
-"""Background work of a client: fetching the ring, and its schedule. No IO: `calls` sends the commands yielded here.
+"""The background work of a client: fetching the ring, and its schedule. No IO: `calls` sends the commands.
 
-The client asks known members first, then seeds, and nodes in doubt last. It rotates through the members, because an
+The client asks known members first, then seeds, and suspected nodes last. It rotates through the members, because an
 isolated one has no newer ring. A member is asked only for a newer ring. A seed that is not a member must send its whole
-ring, which exposes a node of another cluster at that address. Such a seed is the gateway until a member responds
-(`routing`).
+ring, which exposes a node of another cluster at that address. Such a seed is the gateway until a member responds (see
+`routing`).
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, R
 from quorate.client.wire.ring_reply import Placement
 
 _REFRESH_INTERVAL_MIN_MS: Final = 500
-"""Between two questions for the ring, however many failures ask for it."""
+"""The shortest interval between two requests for the ring, however many failures suggest that it has changed."""
 _FADE_CHECK_INTERVAL_MS: Final = 1_000
 _NOT_QUORATE = re.compile("unknown command", re.IGNORECASE)
 
 
 class Timetable:
-    """When the next ring poll, probe or fading is due. Times are monotonic milliseconds."""
+    """Schedules the next ring poll, probe and decay of latencies. Times are monotonic milliseconds."""
 
     def __init__(self, now_ms: float) -> None:
         self._polled_ms = now_ms
 
     def wait_ms(self, router: Router[NodeT], now_ms: float) -> float:
-        """How long there is nothing to do, unless a failure happens."""
+        """Return the time until the next housekeeping is due, unless a failure makes it due earlier."""
         due = [self._polled_ms + RING_POLL_INTERVAL_MS, now_ms + _FADE_CHECK_INTERVAL_MS]
         if router.ring_wanted and not router.denied_everywhere():
             due.append(self._polled_ms + _REFRESH_INTERVAL_MIN_MS)
@@ -44,7 +44,7 @@ class Timetable:
         return max(RECONNECT_DELAY_MIN_MS / 2, min(due) - now_ms)
 
     def poll_is_due(self, router: Router[NodeT], now_ms: float) -> bool:
-        """Whether to ask for the ring now; if so, the next poll is counted from now."""
+        """True if the client should ask for the ring now. In that case, the next poll is scheduled too."""
         wanted = router.ring_wanted and not router.denied_everywhere()
         interval_ms = _REFRESH_INTERVAL_MIN_MS if wanted else RING_POLL_INTERVAL_MS
         if now_ms - self._polled_ms < interval_ms:
@@ -108,7 +108,10 @@ def learn_ring(
 
 
 def _sources(router: Router[NodeT], seeds: Sequence[str], to_close: list[NodeT]) -> list[NodeT]:
-    """Members without doubt, the gateway, other seeds (these are put into `to_close`), and members in doubt."""
+    """List the nodes to ask for the ring: healthy members, the gateway, other seeds, and then suspected members.
+
+    Nodes that are created for seeds are added to `to_close`.
+    """
     nodes = list(router.nodes.values())
     first = router.ring_questions % max(1, len(nodes))
     router.ring_questions += 1
@@ -129,7 +132,7 @@ def _in_words(failure: AttemptFailure) -> str:
 
 
 def placement_of_buckets(reply: Reply) -> dict[bytes, Placement]:
-    """The same of what decides which regions keep a bucket."""
+    """Return the properties that decide each bucket's regions, from a reply to KV.BUCKETS."""
     try:
         rows = msgspec.json.decode(reply, type=dict[str, Placement])
     except (TypeError, msgspec.DecodeError):
@@ -138,7 +141,8 @@ def placement_of_buckets(reply: Reply) -> dict[bytes, Placement]:
 
 
 def replicas_of_buckets(reply: Reply) -> dict[bytes, int]:
-    """Bucket → n from a reply to KV.BUCKETS. A reply without is no error: it only costs a forward."""
+    """Return each bucket's n from a reply to KV.BUCKETS. A bad reply is ignored, since nodes forward misrouted
+    requests."""
     try:
         document: Any = msgspec.json.decode(reply)
         rows = document.get("buckets", document)

@@ -1,16 +1,11 @@
 """How both clients acquire, extend and release a lock. No IO.
 
-A lock is a key with a lifetime in a `conflicts=none` bucket. It is written only if it is absent, and replaced or
-deleted only if it is unchanged. Its value names the holder, so a client recognises its own unanswered write, and
-operators can see the holder.
+A lock is a key with a TTL in a `conflicts=none` bucket. It is written only if it is absent, and replaced or deleted
+only if it is unchanged. Its value names the holder, so a client recognises its own unanswered write.
 
-The *fencing token* is the HLC time of the write that took the lock. In a register, each write has a later time than all
-writes before it, including deletes and expired values, regardless of wall clocks. Nodes forget a deleted or expired key
-after `grace`, a day by default, when all their clocks are past it. So the tokens of a name only grow, and unused names
-leave nothing behind.
-
-Rejected: a counter in the value, which would have to stay for ever for each name; waking up waiters with a message,
-which can be lost, so they would have to poll anyway.
+The *fencing token* is the hybrid logical clock time of the write that took the lock. In such a bucket, each write of a
+key has a later time than all earlier ones, regardless of wall clocks. Nodes forget a deleted key only after `grace`,
+when all their clocks are past it. So the tokens of a name only grow, and unused names leave nothing behind.
 """
 
 from __future__ import annotations
@@ -30,20 +25,20 @@ from quorate.dynamo.versions.context import decode_context
 from quorate.dynamo.versions.version_vectors import writes_since
 
 Step = float | Callable[[Any], Any]
-"""A pause in seconds, or a call on the bucket, whose result or error comes back."""
+"""One step of the lock protocol: a pause in seconds, or a call on the bucket whose result is sent back."""
 Steps = Generator[Step, Any, None]
 
 _OWN_WRITES_MAX: Final = 4
-"""So many writes of its own, which it believed to have failed, a holder may find in the lock one after the other."""
+"""How often a holder retries after finding one of its own writes in the lock that it had believed to have failed."""
 
 
 class Lease:
-    """One client's hold on a lock, if it has one."""
+    """One client's state of one lock, and the steps that acquire, extend and release it."""
 
     __slots__ = ("_context", "_ends_s", "_holder", "_name", "_timeout_s", "_ttl_s", "token")
 
     def __init__(self, name: Key, ttl: int, timeout: float) -> None:
-        """Raises `CallerError`."""
+        """Raises `CallerError` if `name`, `ttl` or `timeout` is invalid."""
         if not isinstance(ttl, int) or not 1 <= ttl <= TTL_S_MAX:
             raise CallerError(f"the ttl of a lock is a whole number of seconds from 1 to {TTL_S_MAX}; got {ttl!r}")
         self._name = name
@@ -51,17 +46,17 @@ class Lease:
         self._timeout_s = timeout
         self._holder = ""
         self._context = ""
-        """Of the last write of this client."""
+        """The context of this client's last write of the lock."""
         self._ends_s = 0.0
         self.token = 0
-        """0: the lock is not held."""
+        """The fencing token, or 0 while the lock is not held."""
 
     @property
     def seconds_left(self) -> float:
         return max(0.0, self._ends_s - monotonic()) if self.token else 0.0
 
     def acquire(self) -> Steps:
-        """Raises `LockNotHeld`, or what the last attempt did."""
+        """Yield the steps that take the lock. Raises `LockNotHeld` after the timeout, or the last attempt's error."""
         if self.token:
             raise CallerError("this object holds the lock already: release it, or make another object for the lock")
         self._holder = f"{gethostname()}, process {getpid()}, {urandom(8).hex()}"
@@ -88,21 +83,22 @@ class Lease:
             yield pause_ms / 1000
 
     def extend(self) -> Steps:
-        """Raises `LockNotHeld`, `Unavailable` or `OutcomeUnknown`."""
+        """Yield the steps that renew the lock's TTL. Raises `LockNotHeld`, `Unavailable` or `OutcomeUnknown`."""
         yield from self._if_own(lambda context: self._write(if_context=context))
 
     def release(self) -> Steps:
-        """Raises as `extend`."""
+        """Yield the steps that delete the lock. Raises `LockNotHeld`, `Unavailable` or `OutcomeUnknown`."""
         yield from self._if_own(self._delete)
         self.token = 0
 
     def leave(self, failed: bool) -> Steps:
-        """Release the lock after a block, which has `failed` or not. Raises `LockNotHeld` if it has not."""
+        """Release the lock at the end of a `with` block. `LockNotHeld` is raised only if the block has not `failed`
+        itself."""
         try:
             if self.token:
                 yield from self.release()
         except (Unavailable, OutcomeUnknown):
-            pass  # It expires.
+            pass  # The release has failed, so the lock will expire instead.
         except LockNotHeld:
             if not failed:
                 raise

@@ -1,4 +1,4 @@
-"""Pauses between attempts, until a deadline. No IO, no clock."""
+"""Computes the backoff between attempts, until a deadline. No IO, no clock."""
 
 from __future__ import annotations
 
@@ -17,12 +17,11 @@ from quorate.base.limits import (
 )
 
 UPDATE_ATTEMPTS_SHARE: Final = 0.75
-"""An update that others were faster with begins again within this part of its time. Later, its write might not be
-answered in time, and its outcome would be unknown."""
+"""After a conflict, an update starts again only within this share of its time limit, so that its write can finish."""
 CONTENTION_PATIENCE_MS: Final = 60_000
 """How long an update or a transaction without a time limit of its own goes on while other clients change its keys."""
 CONTENDED_REQUEST_MS: Final = 10_000
-"""For each of its requests. Repeating a request that only waits for a busy key would add to the load."""
+"""The time limit of each request of such a call. Retrying a request that waits for a busy key would only add load."""
 CONTENDED_PAUSE_MAX_MS: Final = 1_000
 _CONTENDED_PAUSE_ATTEMPTS_MAX: Final = 8
 
@@ -41,9 +40,10 @@ class Pauses:
         self._rounds = 0
 
     def next_ms(self, now_ms: float, retry_after_ms: float = 0.0) -> float:
-        """How long to wait before the next round, the last of which begins just before the deadline; 0: that was it.
+        """Return the pause before the next round, or 0 if no time is left. The last round starts just before the
+        deadline.
 
-        `retry_after_ms`: a node has asked for a pause of at least this length.
+        `retry_after_ms` is the shortest pause that an overloaded node has requested.
         """
         left_ms = self.deadline_ms - ATTEMPT_TIMEOUT_MIN_MS - now_ms
         if left_ms <= retry_after_ms:
@@ -54,7 +54,8 @@ class Pauses:
         return max(retry_after_ms, min(left_ms, pause_ms * (0.5 + now_ms % 1 / 2)))
 
     def patience_ms(self, now_ms: float, choices: int) -> float:
-        """How long to wait for one of `choices` that may never answer; longer in each round."""
+        """Return how long to wait for one of `choices` nodes, any of which may never answer. It grows with each
+        round."""
         left_ms = max(1.0, self.deadline_ms - now_ms)
         if choices == 1:
             return left_ms
@@ -62,7 +63,7 @@ class Pauses:
 
 
 def contention_pauses(deadline_ms: float) -> Pauses:
-    """Of a client that waits for others, which use the same key only for moments."""
+    """Return the short pauses for a client that is waiting for others to finish with the same key."""
     return Pauses(deadline_ms, CONTENTION_DELAY_MIN_MS, CONTENTION_DELAY_MAX_MS)
 
 
@@ -82,7 +83,8 @@ class _Crowding:
 
 
 class UpdateTime:
-    """The time of an update. Unless the call has its own limit, that starts again whenever another client succeeds."""
+    """The time limit and backoff of one `update`. Without an explicit limit, time restarts when another client
+    succeeds."""
 
     def __init__(self, now_ms: float, total_ms: float, renews: bool) -> None:
         self.renews = renews
@@ -93,11 +95,11 @@ class UpdateTime:
         self._crowding = _Crowding(now_ms)
         self._crowded = False
         self._context: str | None = None
-        """What the key had at the last conflict. None: there was none."""
+        """The key's context at the last conflict, or None if there has been no conflict."""
 
     @contextmanager
     def on_key(self, name: bytes) -> Iterator[None]:
-        """While the update runs: note whether another one in this process uses the same key."""
+        """Track, while the update runs, whether another update in this process uses the same key."""
         first = _updating.setdefault(name, self)
         if first is not self:
             self._crowded = first._crowded = True
@@ -108,7 +110,8 @@ class UpdateTime:
                 del _updating[name]
 
     def blames_crowd(self, now_ms: float) -> bool:
-        """A first attempt was not done in time. True, once, if other updates may be the cause: then it has more."""
+        """After a timeout, return True and grant more time if competing updates may be the cause. This happens only
+        once."""
         if not self._crowded or self._context is not None or now_ms >= self._renews_until_ms:
             return False
         self._context = ""
@@ -121,11 +124,11 @@ class UpdateTime:
         return min(self._total_ms, max(ATTEMPT_TIMEOUT_MIN_MS, self._began_ms + self._total_ms - now_ms))
 
     def waited(self, waited_ms: float) -> None:
-        """Time in the client's own queue does not count."""
+        """Extend the deadline by `waited_ms`, the time that a request has spent in the client's own queue."""
         self._began_ms += waited_ms
 
     def pause_ms(self, now_ms: float, context: str) -> float:
-        """How long to wait after a write was refused because the key has this context now. 0: give up."""
+        """Return the pause after a conflict in which the key had `context`, or 0 to give up."""
         if context == self._context or now_ms >= self._renews_until_ms:
             return self._pauses.next_ms(now_ms)
         self._context, self._began_ms = context, now_ms
@@ -134,11 +137,11 @@ class UpdateTime:
 
 
 _updating: Final[dict[bytes, UpdateTime]] = {}
-"""The name of a key → one of this process's updates of it. It only affects patience, so it needs no lock."""
+"""One running update of this process for each key. It only affects time limits, so it needs no lock."""
 
 
 class TransactionTime:
-    """The time of a transaction, with all its runs."""
+    """The time limit and backoff of one transaction, including its repeats after conflicts."""
 
     def __init__(self, now_ms: float, timeout_ms: float | None) -> None:
         self._ends_ms = None if timeout_ms is None else now_ms + timeout_ms

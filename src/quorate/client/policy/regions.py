@@ -31,33 +31,33 @@ NodeT = TypeVar("NodeT", bound="Node")
 _MEASURED_PER_REGION: Final = 2
 _MUCH_NEARER: Final = 0.5
 _NEARER_MS: Final = 2
-"""Of regions in one place, as in a trial on one machine, none is the nearest: a client stays with its seeds."""
+"""A region must be at least this much nearer before a client prefers it to the region of its seeds."""
 _TRIPS: Final = 3
-"""Round trips until a node that is not connected has answered."""
+"""The number of round trips that connecting to a node and getting its first reply take."""
 _FARTHEST_MS: Final = 300.0
-"""So far away is a region presumed to be while its distance is not known."""
+"""The distance that is assumed for a region until it has been measured."""
 _BITS_SHIFT: Final = 8
 
 
 class Regions(Generic[NodeT]):
-    """The regions of the ring, and the own one among them."""
+    """The regions of the ring, their distances, and the one that the client uses."""
 
     def __init__(self, wanted: str | None = None) -> None:
         self.wanted = wanted
         """True if the program chose the region."""
         self.own = wanted or ""
         self.nodes: Mapping[str, Sequence[NodeT]] = {"": ()}
-        """By region."""
+        """The nodes of each region, by the region's name."""
         self.next_ms = 0.0
-        """Distance of the nearest other region; 0: there is none, or it is not known."""
+        """The distance of the nearest other region, or 0 if there is none or it is unknown."""
         self.farthest_ms = 0.0
 
     def distance_ms(self, region: str) -> float:
-        """How far away a region is; infinite: none of its nodes was ever connected."""
+        """Return the round-trip time to `region`, or infinity if the client has never connected to any of its nodes."""
         return min((node.distance_ms for node in self.nodes[region] if node.measured), default=inf)
 
     def settle(self) -> None:
-        """Choose the own region, and rank the others, by what is known of their distances."""
+        """Choose the client's region, and rank the others, by the distances measured so far."""
         if len(self.nodes) == 1:
             (self.own,) = self.nodes
             self.next_ms = self.farthest_ms = 0.0
@@ -81,9 +81,9 @@ class Regions(Generic[NodeT]):
         self.farthest_ms = max(known_ms if len(known_ms) == len(others) else [*known_ms, _FARTHEST_MS])
 
     def to_measure(self, number: int) -> list[NodeT]:
-        """Two nodes of each region of which the distance is not known, beginning with some `number`.
+        """Return two nodes of each region whose distance is unknown. `number` varies the choice between clients.
 
-        Raises `CallerError` if the client is to belong to a region that there is not.
+        Raises `CallerError` if the program has chosen a region that does not exist.
         """
         if self.wanted is not None and self.wanted not in self.nodes:
             known = ", ".join(sorted(filter(None, self.nodes))) or "none"
@@ -98,9 +98,9 @@ class Regions(Generic[NodeT]):
         return found
 
     def patience_ms(self, passed_ms: float) -> float:
-        """How much longer to wait for answers of nodes that are being measured; 0: the own region is known.
+        """Return how much longer to wait for distance measurements, or 0 if the nearest region is already certain.
 
-        A region that has not answered within the time that the nearest one would need is no nearer.
+        A region that has not answered in the time that the nearest one needs cannot be nearer.
         """
         if self.wanted is not None:
             return 0.0 if self.distance_ms(self.wanted) < inf else max(0.0, TLS_PATIENCE_MS - passed_ms)
@@ -110,7 +110,8 @@ class Regions(Generic[NodeT]):
 
 
 class Schemes:
-    """Of each bucket how many replicas its keys have and in which regions, as one number. `default`: of all others."""
+    """Maps each bucket to its *scheme*: one integer that encodes its n and its regions. Other buckets have
+    `default`."""
 
     def __init__(
         self,
@@ -123,7 +124,7 @@ class Schemes:
         self.of_bucket = of_bucket
         self.default = default_n
         self._trips: dict[bytes, int] = {}
-        """Round trips between regions that a write of the bucket takes."""
+        """For each bucket, the number of round trips between regions that a write takes."""
         self._default_trips = 0
         if len(regions) > 1:
             bits = _bits(defaults, regions)
@@ -134,15 +135,16 @@ class Schemes:
             self._trips = {name: _trips(placement[name], its_bits) for name, its_bits in found.items()}
 
     def trips(self, bucket: bytes, command: Command) -> int:
-        """How many round trips between regions the node waits for that is sent `command`."""
-        if not command.timed:  # Members decide on changes of buckets.
+        """Return how many round trips between regions the coordinator of `command` has to wait for."""
+        # A command without a time limit changes a bucket, which needs consensus among the members of all regions.
+        if not command.timed:
             return int(command.safety is Safety.ONCE)
         trips = self._trips.get(bucket, self._default_trips)
         return 0 if trips == 1 and command.safety is Safety.READ else trips
 
 
 def replicas_and_regions(scheme: int) -> tuple[int, int]:
-    """(n, the bits of the regions) in the number that `Schemes` gives a bucket."""
+    """Decode a scheme into n and the bit mask of its regions."""
     return scheme % (1 << _BITS_SHIFT), scheme >> _BITS_SHIFT
 
 

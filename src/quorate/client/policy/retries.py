@@ -4,26 +4,21 @@ Both clients run an operation like this:
 
     operation = Operation(router, budget, command, bucket, timeout_ms, now)
     while True:
-        node, limit_ms = operation.next(now)          # raises the operation's outcome when its time is over
+        node, limit_ms = operation.next(now)          # raises an error when the time is over
         if node is None: … wait for limit_ms …; continue
         reply = … send to node, wait for at most limit_ms …
         if command.accepts(reply): operation.succeeded(node); return reply
-        operation.failed(node, reply, limit_ms, now)  # raises the outcome of what no node would answer otherwise
-
-The asynchronous client makes the first attempt without an `Operation`, and constructs one only when that failed.
+        operation.failed(node, reply, limit_ms, now)  # raises an error if a retry is useless or unsafe
 
 The policy:
-- a call goes on until its deadline, in rounds: some nodes one after the other, then a pause, each longer than the one
-  before. So a node that restarts, or a cluster that is away for a second, costs time and no error. What
-  cannot pass, such as wrong arguments or a password that all nodes refuse, ends a call at once;
-- reads are retried on any node. Writes carry an operation id, and a retry has the same id: if both attempts were done,
-  readers see one write. A write without one is retried only if it was certainly not done;
-- an overloaded node is taken at its word: nothing is retried before `retry_after_ms`;
-- retries spend tokens, of which each call earns a tenth, and which a retry that succeeds gives back. Without a token a
-  call waits: a broken cluster is not asked ever more, and a healed one serves all who waited;
-- the outcome is true: once any attempt of a write may have been done, no later answer turns the
-  outcome back into "not done". Such an operation ends as done or as `OutcomeUnknown`, and so do those that repeat its
-  command (`OutcomeUnknown.retry`).
+- A call tries several nodes, pauses with exponential backoff, and repeats that until its deadline. A permanent error,
+  such as wrong arguments, ends it immediately.
+- Reads are retried on any node. A retried write has the same operation id, so it takes effect only once. A write
+  without an id is retried only if it was certainly not done.
+- After an overload reply, nothing is retried before `retry_after_ms`.
+- Each retry costs a token, which is refunded if it succeeds. Each call earns a tenth of a token. This keeps retries
+  from multiplying the load on a broken cluster.
+- Once any attempt of a write may have been done, the call ends as done or as `OutcomeUnknown`, never as "not done".
 """
 
 from __future__ import annotations
@@ -37,7 +32,7 @@ from quorate.client.policy.routing import NodeT, Router
 from quorate.client.wire.protocol import MAY_BE_DONE, AttemptFailure, Command, FailureKind, Reply, Safety, failure_of
 
 _REASONS_SHOWN: Final = 12
-"""In the message of an error."""
+"""The most failure reasons that the message of an error lists."""
 _TIMER_ERROR_MS: Final = 1
 """uvloop rounds its timers to milliseconds."""
 
@@ -52,7 +47,7 @@ class RetryBudget:
         self._calls_seen = 0
         self._earned_ms = 0.0
         self.calls = 0
-        """Calls made so far; the shells count them here, for nothing cheaper exists on the fast path."""
+        """The number of calls so far. The clients increment it directly, which is cheaper than a method call."""
 
     def spend(self, now_ms: float) -> bool:
         """Take a token for a retry; False if there is none."""
@@ -71,7 +66,7 @@ class RetryBudget:
 
 
 class Operation(Generic[NodeT]):
-    """One call, from its first attempt to its outcome."""
+    """The retry state of one call, from its first attempt to its outcome."""
 
     __slots__ = (
         "_attempts",
@@ -106,24 +101,25 @@ class Operation(Generic[NodeT]):
         self._timeout_ms = timeout_ms
         self._pauses = Pauses(started_ms + timeout_ms)
         self._waited_ms = command.waited_ms
-        """So much of `command.waited_ms` is in the deadline."""
+        """The part of `command.waited_ms` that has already been added to the deadline."""
         self._attempts = 0
         self._owes = False
-        """The next attempt costs a token."""
+        """True if the next attempt is a retry, and costs a token."""
         self._spent = 0
         self._failure: AttemptFailure | None = None
-        """The last one."""
+        """The failure of the most recent attempt."""
         self._rests = False
         """An overloaded node has requested a pause, which has not started yet."""
         self._tried: list[NodeT] = []
-        """In this round."""
+        """The nodes that were tried in the current round."""
         self._reasons: dict[tuple[str, FailureKind], str] = {}
-        """Of each node, and the latest of each kind."""
+        """The latest failure message for each node and kind of failure."""
 
     def next(self, now_ms: float) -> tuple[NodeT | None, float]:
-        """(node to ask, milliseconds to wait for it), or (None, milliseconds to wait before this is called again).
+        """Return the node to try and the attempt's time limit, or None and the pause before the next call of this
+        method.
 
-        Raises the operation's outcome if its time is over: `Unavailable`, `Overloaded` or `OutcomeUnknown`.
+        Raises `Unavailable`, `Overloaded` or `OutcomeUnknown` when the deadline has passed.
         """
         self._pauses.deadline_ms += self._command.waited_ms - self._waited_ms
         self._waited_ms = self._command.waited_ms
@@ -154,24 +150,23 @@ class Operation(Generic[NodeT]):
         return None, pause_ms
 
     def remaining_ms(self, now_ms: float) -> float:
-        """Until the deadline."""
+        """Return the time that is left until the call's deadline."""
         return self._pauses.deadline_ms - now_ms
 
     def succeeded(self, node: NodeT) -> None:
-        """The last attempt, at `node`, was answered well."""
+        """Record that the last attempt, at `node`, has succeeded."""
         if node.failures:
             node.worked()
         if self._spent:
             self._budget.give_back(self._spent)
 
     def failed(self, node: NodeT, reply: Reply, attempt_ms: float, now_ms: float) -> None:
-        """The attempt at `node` gave `reply`.
-
-        Raises the operation's outcome if there must be no other attempt: `CallerError` or `OutcomeUnknown`.
-        """
+        """Record that the attempt at `node` failed with `reply`. Raises `CallerError` or `OutcomeUnknown` if no retry
+        may follow."""
         failure = failure_of(self._command, reply)
         if failure.kind is FailureKind.NO_ROOM and self._command.waited_ms > self._waited_ms:
-            return  # Others get their replies, so its turn will come.
+            # The call only waited for room while other calls got replies, so this does not count as a failed attempt.
+            return
         self._attempts += 1
         self._tried.append(node)
         # An attempt that the deadline has cut short says less about the node than an earlier one.
@@ -191,7 +186,7 @@ class Operation(Generic[NodeT]):
         self._rests = failure.kind is FailureKind.OVERLOADED
 
     def abandoned(self, reason: str) -> QuorateError:
-        """The error to raise if there is to be no other attempt because of something the policy does not know."""
+        """Return the error for a call that ends for an outside `reason`, such as the closing of the client."""
         self._reasons["", FailureKind.NOT_SENT] = reason
         return self._ending()
 

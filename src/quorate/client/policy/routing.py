@@ -1,35 +1,24 @@
-"""Routing: which node gets the next attempt.
+"""Chooses the node for each attempt.
 
-The client walks the same preference lists as the nodes, so a request goes straight to a replica, which coordinates it
-(DeCandia et al., SOSP 2007, §6.4). The replica with the lowest score wins:
+The client computes the same preference lists as the nodes, so a request goes straight to a replica, which coordinates
+it (Dynamo paper, §6.4). The replica with the lowest score wins:
 
     score = (observed latency + current silence) × (requests in flight + `_BALANCE`)
 
-Latency identifies a slow node. The requests in flight keep all calls from following a figure that is one round trip
-old. Three kinds of trouble are handled separately:
+- A node with unanswered requests is *silent*. Silence counts until the next reply, so a stopped node is avoided before
+  its first timeout. Only the asynchronous client measures it.
+- A node that refuses, drops or ignores a request is *suspected*. It gets no requests until it answers a probe, unless
+  all nodes are suspected.
+- The latency of an unused node halves about once a second, so a slow node is eventually tried again.
 
-- A node with unanswered requests is *silent*. Latency is learned from replies, so a stopped node would look fast until
-  the first attempt times out, 125 ms and hundreds of requests later. Silence counts until the next reply. If all nodes
-  are silent, or the client itself stalled, all scores rise together. Only the asynchronous client measures silence:
-  each thread of the synchronous one would have sent its request before it is known.
-- A node that refuses, drops or ignores a request is *in doubt*. It gets no requests until it answers a probe (PING,
-  with backoff), unless all nodes are in doubt.
-- A node that answers slowly, or only with errors, keeps its figure until that fades. An unused node's latency halves
-  about once a second, until it gets one request. Spending a fixed 1% of requests on exploring would set the p99.
+Time limits follow a node's *distance*, its fastest reply so far. Beyond `FAR_MS`, the latency never decays below the
+distance, and members start as suspected, so that probes connect them before a call needs them.
 
-Time limits follow a node's *distance*, its fastest reply so far: at a distance of 150 ms, a reply after 300 ms is fast.
-Beyond `FAR_MS`, two more rules apply. The latency never fades below the distance, so no call has to rediscover it. And
-the members that such a node reports start in doubt, so they are connected before a call needs them.
+Behind port forwarding, a seed is reachable and the advertised addresses are not. That seed becomes the *gateway*: it
+gets all requests while all members are suspected. Members known only from such a seed start as suspected, and are
+probed one at a time.
 
-Behind port forwarding (`docker -p`, `kubectl port-forward`, `ssh -L`), a seed is reachable and the advertised addresses
-are not. Every node answers for every key, so the seed that sent the ring becomes the *gateway*: it gets the requests
-while all members are in doubt. Members known only from such a seed start in doubt, and their first probe clears the
-reachable ones within milliseconds. While a gateway is needed, only one address is probed at a time. Rejected: an option
-to use only the seeds, which users would have to find after the first error.
-
-Invariants: departed members keep no entry; every walk is bounded by the number of members; there is no randomness. The
-client never adopts another cluster's ring, or an older version. Every new connection checks its node's cluster
-(`connections.handshake`).
+The client never adopts an older ring, or that of another cluster. Routing uses no randomness.
 """
 
 from __future__ import annotations
@@ -56,16 +45,16 @@ from quorate.net.address import split_address
 
 _BALANCE: Final = 8
 FAR_MS: Final = 100
-"""Over such a distance a call should find its connection open."""
+"""A node with a longer round trip than this is connected in advance, so that no call has to wait for that."""
 _PROBES_MORE_PATIENT: Final = 2
-"""So many probes in a row are each twice as patient as the one before."""
+"""The time limit of a probe doubles for this many consecutive failures."""
 _FADE_INTERVAL_MS: Final = 1_000
 _WEIGHT: Final = 1 / 16
-"""Of a new sample in the moving averages."""
+"""The weight of a new sample in the moving average of a node's latency."""
 
 
 class Node:
-    """What the client knows of one node. The shells derive their own, which also hold the connections."""
+    """The client's measurements of one node. Each client has a subclass that also holds the connections."""
 
     __slots__ = (
         "abroad",
@@ -90,26 +79,27 @@ class Node:
         self.address = address
         self.host, self.port = split_address(address)
         self.latency_ms = 0.0
-        """Moving average; 0 until the first sample, so that an unknown node is tried."""
+        """The moving average of the node's latency. It is 0 until the first sample, so that an unknown node is
+        tried."""
         self.deviation_ms = 0.0
         self.distance_ms = 0.0
-        """The least that a reply has taken since the node was first connected. Before that, what is presumed."""
+        """The shortest round trip to the node so far, or an estimate if the client has never connected to it."""
         self.measured = False
-        """Was it ever connected?"""
+        """True if the client has ever connected to this node, so that `distance_ms` is measured."""
         self.abroad = 0
-        """0: it is in the client's own region, else how many regions are nearer than its own."""
+        """The rank of the node's region by distance. It is 0 for the client's own region."""
         self.in_flight = 0
         """Requests that the node has not answered, including those whose callers have given up."""
         self.in_doubt = False
         self.failures = 0
-        """In a row."""
+        """The number of consecutive failed attempts at this node."""
         self.probe_at_ms = 0.0
         self.samples = 0
-        """Since the last fading."""
+        """The number of latency samples since the last decay."""
         self.silent_ms = 0.0
-        """For how long the node has owed replies and sent nothing, if that is worth mentioning; else 0."""
+        """How long the node has had requests pending without sending anything, or 0 if that time is negligible."""
         self.denial: AttemptFailure | None = None
-        """The node has refused the client's password when it was last asked."""
+        """The failure of the last login, if the node refused the client's password."""
         self.denied_at_ms = 0.0
 
     def handshake_ended(self, objection: AttemptFailure | None, now_ms: float) -> None:
@@ -118,11 +108,11 @@ class Node:
         self.denied_at_ms = now_ms
 
     def recent_denial(self, now_ms: float) -> AttemptFailure | None:
-        """The failure of each new connection for as long as the client must not log in again."""
+        """Return the node's recent refusal of the password, as long as the client should not try to log in again."""
         return self.denial if now_ms - self.denied_at_ms < LOGIN_INTERVAL_MS else None
 
     def observe(self, sample_ms: float) -> None:
-        """A request took `sample_ms`."""
+        """Add the latency of one request, `sample_ms`, to the moving average."""
         if self.latency_ms == 0.0:
             self.latency_ms = sample_ms
         self.distance_ms = min(self.distance_ms, sample_ms)
@@ -137,7 +127,7 @@ class Node:
             self.distance_ms = took_ms
 
     def presume(self, distance_ms: float) -> None:
-        """It was never connected, and others of its region are so far away."""
+        """Estimate the distance of a node that was never connected, from that of other nodes in its region."""
         self.distance_ms = distance_ms
         if self.abroad:
             self.latency_ms = 3 * distance_ms  # Connecting takes two more round trips.
@@ -145,15 +135,17 @@ class Node:
             self.in_doubt = distance_ms >= FAR_MS
 
     def connect_ms(self, attempt_ms: float, trips: int = 3) -> float:
-        """How long to wait for a new connection that takes so many round trips, in an attempt of `attempt_ms`."""
+        """Return the time limit for connecting, which takes `trips` round trips, in an attempt limited to
+        `attempt_ms`."""
         return max(attempt_ms, trips * self.distance_ms + ATTEMPT_TIMEOUT_MIN_MS)
 
     def probe_ms(self) -> float:
-        """How long to wait for the answer to a probe. Longer each time: the node may be further away than is known."""
+        """Return the time limit of a probe. It grows with each failure, because the node may be farther than
+        estimated."""
         return float(PROBE_TIMEOUT_MS << min(max(self.failures - 1, 0), _PROBES_MORE_PATIENT))
 
     def worked(self) -> None:
-        """A request was answered well."""
+        """Record a successful request, which ends any suspicion of the node."""
         self.failures = 0
         self.in_doubt = False
 
@@ -164,7 +156,8 @@ class Node:
         self.probe_at_ms = now_ms + delay_ms
 
     def probed(self) -> None:
-        """A probe was answered: requests may come again. `failures` stays, so a relapse waits longer."""
+        """Record an answered probe, so that the node gets requests again. `failures` stays, so a relapse backs off
+        longer."""
         self.in_doubt = False
 
 
@@ -172,7 +165,7 @@ NodeT = TypeVar("NodeT", bound=Node)
 
 
 class _View(Generic[NodeT]):
-    """One ring as this client sees it. Replaced as a whole, so that threads never see half of two rings."""
+    """The routing tables for one ring. The view is replaced as a whole, so threads never see a mix of two rings."""
 
     __slots__ = (
         "_default",
@@ -190,14 +183,14 @@ class _View(Generic[NodeT]):
         self.ring = ring
         self.by_number = by_number
         self.region = region
-        """The client's own."""
+        """The name of the client's own region."""
         self.schemes = schemes
         self._of_bucket = schemes.of_bucket
         self._default = schemes.default
         self._lists = RegionalLists(ring, regions_of(ring))
         self._slots_per_partition = SLOTS // ring.partitions
         self._tables: dict[int, list[tuple[NodeT, ...] | None]] = {}
-        """Scheme → partition → replicas, made when first asked for."""
+        """For each scheme, the replicas of each partition. Entries are computed on first use."""
 
     def replicas(self, bucket: bytes, slot: int) -> tuple[NodeT, ...]:
         scheme = self._of_bucket.get(bucket, self._default)
@@ -214,32 +207,32 @@ class _View(Generic[NodeT]):
 
 
 class Router(Generic[NodeT]):
-    """The nodes, the ring, and the choice between them."""
+    """Holds the ring and the nodes' measurements, and chooses the node for each attempt."""
 
     def __init__(self, make_node: Callable[[str], NodeT], region: str | None = None) -> None:
         self.make_node = make_node
         self.regions: Regions[NodeT] = Regions(region)
         self.nodes: Mapping[str, NodeT] = {}
-        """By client address. Replaced, never changed."""
+        """The members by client address. The mapping is replaced, never mutated, so that threads can read it."""
         self.ring_wanted = False
-        """A failure suggests that the ring has changed."""
+        """True if a failure suggests that the ring has changed, and should be fetched again."""
         self.ring_questions = 0
-        """How often the nodes were asked for the ring: each time another one is asked first."""
+        """The number of ring polls so far, which rotates the node that is asked first."""
         self.gateway: NodeT | None = None
-        """A seed whose address is no member's, while no member has answered."""
+        """A seed that is not a member's address. It gets the requests while no member is reachable."""
         self._view: _View[NodeT] | None = None
         self._of_bucket: Mapping[bytes, int] = {}
         self._default_n = 0
         self._placement: Mapping[bytes, Placement] = {}
         self._defaults = Placement()
         self._reserve_ms = 0.0
-        """What a call needs to ask another region if its own one does not answer."""
+        """The time that a call reserves for trying another region if its own does not answer."""
         self._farthest_ms = 0.0
-        """With several regions: how far the farthest is away."""
+        """The distance of the farthest region, or 0 if there is only one."""
         self._faded_at_ms = 0.0
 
     def renewed(self) -> Router[NodeT]:
-        """The same ring with new nodes, for another process or event loop: they have no connections yet."""
+        """Return a router with the same ring and unconnected nodes, for another process or event loop."""
         router = Router(self.make_node, self.regions.wanted)
         view = self._view
         if view is not None:
@@ -260,12 +253,14 @@ class Router(Generic[NodeT]):
         return [*self.nodes.values(), *([] if self.gateway is None else [self.gateway])]
 
     def denied_everywhere(self) -> bool:
-        """Whether all nodes refuse the client's password. If there is a gateway, no other can be reached."""
+        """True if all nodes refuse the client's password. With a gateway, only that one counts, as no other is
+        reachable."""
         nodes = self.nodes.values() if self.gateway is None else [self.gateway]
         return bool(nodes) and all(node.denial is not None for node in nodes)
 
     def use_gateway(self, gateway: NodeT | None) -> list[NodeT]:
-        """From now on this is the gateway; None: a member answers, so none is needed. Gives the one to be closed."""
+        """Set the gateway, or clear it with None once a member answers. Return the former gateway for the caller to
+        close."""
         before, self.gateway = self.gateway, gateway
         return [] if before is None or before is gateway or before in self.nodes.values() else [before]
 
@@ -275,7 +270,7 @@ class Router(Generic[NodeT]):
 
     @property
     def cluster_id(self) -> str | None:
-        """The cluster of the first ring installed, for ever; None before that."""
+        """The id of the cluster whose ring was installed first, or None before that. It never changes."""
         return None if self._view is None else self._view.ring.cluster_id
 
     def install(
@@ -328,10 +323,8 @@ class Router(Generic[NodeT]):
         return departed
 
     def set_buckets(self, of_bucket: Mapping[bytes, int], placement: Mapping[bytes, Placement] | None = None) -> None:
-        """How many replicas the keys of some buckets have; the others have the cluster's default.
-
-        `placement`: what else is to be known of them if there are several regions.
-        """
+        """Set the n of the buckets in `of_bucket`, and their regions from `placement`. Other buckets have the
+        defaults."""
         if self._of_bucket != of_bucket or self._placement != (placement or {}):
             self._of_bucket = dict(of_bucket)
             self._placement = placement or {}
@@ -339,7 +332,7 @@ class Router(Generic[NodeT]):
                 self._look(self._view.ring, self._view.by_number)
 
     def settle(self) -> None:
-        """The distance of a region may have become known: belong to the nearest."""
+        """Choose the nearest region again, after a distance may have been measured."""
         if self._view is not None and len(self.regions.nodes) > 1:
             self.regions.settle()
             self._reserve_ms, self._farthest_ms = self.regions.next_ms, self.regions.farthest_ms
@@ -347,23 +340,23 @@ class Router(Generic[NodeT]):
                 self._look(self._view.ring, self._view.by_number)
 
     def _look(self, ring: Ring, by_number: Mapping[int, NodeT]) -> None:
-        """See `ring` from the own region."""
+        """Build the routing tables for `ring`, as seen from the client's own region."""
         self.regions.settle()
         self._reserve_ms, self._farthest_ms = self.regions.next_ms, self.regions.farthest_ms
         schemes = Schemes(self._of_bucket, self._default_n, self._placement, self._defaults, regions_of(ring))
         self._view = _View(ring, by_number, schemes, self.regions.own)
 
     def replicas(self, bucket: bytes, slot: int) -> tuple[NodeT, ...]:
-        """The replicas that hold `slot`; every node of the region for commands that have none."""
+        """Return the replicas of `slot` in `bucket`. For a command without a slot, return all nodes of the region."""
         view = self._view
         if slot == NO_SLOT or view is None:
             return tuple(self.regions.nodes[self.regions.own])
         return view.replicas(bucket, slot)
 
     def choose(self, bucket: bytes, command: Command, tried: Collection[NodeT] = ()) -> NodeT | None:
-        """The node to send `command` to; None: all were tried.
+        """Return the node for the next attempt of `command`, or None if all were `tried`.
 
-        Changes of a typed value go to the first replica, which the others would hand them to.
+        Changes of counters and collections go to the first replica, because the others would forward them there.
         """
         replicas = self.replicas(bucket, command.slot)
         if command.safety is Safety.ONCE and command.slot != NO_SLOT and replicas:
@@ -373,11 +366,10 @@ class Router(Generic[NodeT]):
         return self.pick(replicas, tried)
 
     def pick(self, replicas: tuple[NodeT, ...], tried: Collection[NodeT] = ()) -> NodeT | None:
-        """The best of `replicas`, else of all nodes (any node forwards), that is neither in doubt nor `tried`.
+        """Return the best node that is neither suspected nor `tried`, or None if all were tried.
 
-        Other regions come before the rest of the one whose replicas do not answer.
-
-        If every member is in doubt, the gateway, then the member whose probe is due first. None: all those were tried.
+        It prefers `replicas`, then other regions, and then any node, which forwards the request. If all members are
+        suspected, it picks the gateway, and then the member whose probe is due first.
         """
         best = None
         best_score = 0.0
@@ -402,7 +394,7 @@ class Router(Generic[NodeT]):
         return min(others, key=_score, default=None)
 
     def far_ms(self, bucket: bytes, command: Command) -> float:
-        """How long `command` waits for other regions at the node that it is sent to."""
+        """Return how long the coordinator of `command` is expected to wait for other regions."""
         view = self._view
         if not self._farthest_ms or view is None:
             return 0.0
@@ -417,17 +409,16 @@ class Router(Generic[NodeT]):
         attempts: int,
         far_ms: float = 0.0,
     ) -> float:
-        """How long to wait for `node` in the attempt after `attempts` others.
+        """Return the time limit for an attempt at `node`, after `attempts` earlier ones.
 
-        Long enough that a healthy node's slowest replies are not given up, and never more than half of what remains
-        while another node could be asked: one silent node cannot use up the deadline. Each attempt is more patient
-        than the one before, for a cluster that is slow as a whole must not be asked ever more often. `far_ms`: see
-        there.
+        The limit covers a healthy node's slowest replies, and grows with each attempt. It is at most half of the
+        remaining time while another node could be tried, so one silent node cannot use up the deadline. `far_ms` is the
+        expected wait for other regions.
         """
         if len(self.nodes) == 1:
             return remaining_ms
         if far_ms and not command.timed:
-            return remaining_ms  # A change of a bucket, which cannot be sent again.
+            return remaining_ms  # A change of a bucket cannot be sent again, so its only attempt gets all the time.
         distance_ms = node.distance_ms + far_ms
         reserve_ms = 0.0 if node.abroad else self._reserve_ms
         patience_ms = (remaining_ms - reserve_ms if remaining_ms > 2 * reserve_ms else remaining_ms) / 2
@@ -440,11 +431,11 @@ class Router(Generic[NodeT]):
         least_ms = distance_ms + ATTEMPT_TIMEOUT_MIN_MS
         if patience_ms > least_ms:
             return patience_ms
-        # What would be left must be of use to another node.
+        # Use all remaining time if the rest would be too short for an attempt at another node.
         return least_ms if remaining_ms - least_ms > distance_ms else remaining_ms
 
     def failed(self, node: Node, failure: AttemptFailure, attempt_ms: float, now_ms: float) -> None:
-        """An attempt at `node` failed: doubt it, or at least remember that it gave nothing for the time."""
+        """Record a failed attempt: suspect `node` if it is to blame, or else count the wasted time as its latency."""
         if failure.kind in NODE_IN_DOUBT:
             if not node.in_doubt:
                 node.doubt(now_ms)
@@ -453,7 +444,7 @@ class Router(Generic[NodeT]):
             node.observe(max(attempt_ms, node.latency_ms, node.distance_ms))
 
     def due_probes(self, now_ms: float) -> list[NodeT]:
-        """Nodes in doubt that should be probed now; each is then not due again before its next backoff."""
+        """Return the suspected nodes that should be probed now, and schedule their next probes with backoff."""
         due = [node for node in self.nodes.values() if node.in_doubt and node.probe_at_ms <= now_ms]
         if due and self.gateway is not None and all(node.in_doubt for node in self.nodes.values()):
             chosen = min(due, key=_failures)
@@ -466,7 +457,8 @@ class Router(Generic[NodeT]):
         return due
 
     def fade(self, now_ms: float) -> None:
-        """Halve the figures of nodes that were not used for a while; to be called now and then."""
+        """Halve the latency of nodes that were not used recently, so that they are tried again. Call it
+        periodically."""
         if now_ms - self._faded_at_ms < _FADE_INTERVAL_MS:
             return
         self._faded_at_ms = now_ms
@@ -478,7 +470,7 @@ class Router(Generic[NodeT]):
             node.samples = 0
 
     def next_probe_ms(self) -> float | None:
-        """When the next probe is due; None if no node is in doubt."""
+        """Return the time of the next probe, or None if no node is suspected."""
         return min((node.probe_at_ms for node in self.nodes.values() if node.in_doubt), default=None)
 
 

@@ -1,10 +1,8 @@
-"""Counters, maps, sets and sorted sets in Python: from a call to a Redis command, and from its reply to Python's types.
+"""Builds the Redis commands for counters, maps, sets and sorted sets, and converts their replies, for both clients.
 
-Both clients share this. Fields and members are text or bytes, and come back as text, like keys in listings.
-
-A map's values can be read by Redis clients: text is stored as it is, numbers and all else as JSON. They come back as
-they were written, so text that could be taken for JSON ("3") is stored with quotes. Bytes need a codec: they would come
-back as text.
+Fields and members are text or bytes, and are returned as text. A map's values stay readable for Redis clients: text is
+stored as it is, and everything else as JSON. Text that looks like JSON, such as "3", is stored with quotes, so that it
+is returned as text. Bytes need a codec.
 """
 
 from __future__ import annotations
@@ -32,11 +30,11 @@ _TYPES: Final = {
     "stream": ("a stream", "bucket.get"),
     "zset": ("a sorted set", "bucket.sorted_set"),
 }
-"""Redis' name of a type → what it is called in Python, and what reads it."""
+"""For each Redis type, its name in Python and the method that reads it, for error messages."""
 
 
 class Question(Generic[T]):
-    """A command with what its reply means. Without a command there is nothing to do, and the reply is None."""
+    """A command, and the function that converts its reply. If the command is None, nothing needs to be sent."""
 
     __slots__ = ("_reader", "command")
 
@@ -46,11 +44,11 @@ class Question(Generic[T]):
 
     @property
     def repeatable(self) -> bool:
-        """True if it is safe to repeat after an unknown outcome."""
+        """True if the command is safe to repeat after an unknown outcome."""
         return self.command is not None and self.command.safety is Safety.REPEATABLE
 
     def read(self, reply: Any) -> T:
-        """Raises `PeerError`."""
+        """Convert `reply` to the call's result. Raises `PeerError` if it has an unexpected shape."""
         try:
             return self._reader(reply)
         except (TypeError, ValueError, AttributeError):
@@ -59,36 +57,38 @@ class Question(Generic[T]):
 
 
 class TypedKey:
-    """The commands on one value, of whatever type."""
+    """Builds the commands that apply to a key of any type."""
 
     __slots__ = ("_codec", "_key", "_name", "_slot")
 
     def __init__(self, bucket: bytes, key: Key, codec: Codec | None = None) -> None:
-        """Raises `CallerError` if `key` is none."""
+        """Raises `CallerError` if `key` is invalid."""
         self._name = name_of(bucket, key)
         self._key = key
         self._slot = slot_of_name(self._name)
         self._codec = codec
 
     def type(self) -> Question[str]:
-        """As Redis names it."""
+        """Build the command that returns the key's Redis type."""
         return Question(self._ask("TYPE", expects=bytes), lambda reply: str(reply, "ascii"))
 
     def other_type(self, found: str) -> WrongType:
-        """The error for a call on a value whose type is `found`; empty: it is not known."""
+        """Return the error for a call on a key that has the type `found`, which is empty if it is unknown."""
         held, method = _TYPES.get(found, ("a value of another type", "bucket.get"))
         return WrongType(
             f"the key {self._key!r} holds {held}; read it with {method}({self._key!r}), use another key, or delete it"
         )
 
     def expire(self, seconds: int | None) -> Question[None]:
-        """Raises `CallerError` unless it is a lifetime. 0 or None: for ever."""
+        """Build the command that sets the key's TTL, or removes it for 0 or None. Raises `CallerError` for an invalid
+        TTL."""
         lifetime = seconds_of(seconds or 0)
         command = self._change("EXPIRE", lifetime) if seconds else self._change("PERSIST")
         return Question(command, lambda _: None)
 
     def time_left(self) -> Question[int | None]:
-        """In seconds. 0: it lives for ever; None: there is no such key."""
+        """Build the command that returns the key's TTL in seconds: 0 if it never expires, and None if it does not
+        exist."""
         return Question(self._ask("PTTL"), _seconds_left)
 
     def _ask(self, verb: str, *arguments: bytes, expects: Type = int, also: Type | None = None) -> Command:
@@ -100,11 +100,11 @@ class TypedKey:
         return Command(verb, head, int, Safety.REPEATABLE, self._slot)
 
     def _increment(self, verb: str, *arguments: bytes, expects: Type = int) -> Command:
-        """If it was repeated, the number could be added twice."""
+        """Build an increment, which is never retried after an unknown outcome, because it could count twice."""
         return Command(verb, encode(verb.encode(), self._name, *arguments), expects, Safety.ONCE, self._slot)
 
     def _change_all(self, verb: str, arguments: list[bytes]) -> Question[int]:
-        """Without `arguments`, nothing is changed."""
+        """Build a command that changes the members in `arguments`. If there are none, nothing is sent."""
         return Question(self._change(verb, *arguments) if arguments else None, lambda reply: int(reply or 0))
 
 
@@ -214,7 +214,7 @@ class SortedSetCommands(TypedKey):
         return Question(self._ask("ZREVRANK" if reverse else "ZRANK", member_of(member), also=NoneType), _as_it_is)
 
     def range(self, start: int, stop: int | None, reverse: bool) -> Question[dict[str, float]]:
-        """As a slice of a list. ZRANGE includes the last place."""
+        """Build the ZRANGE for a Python slice. Unlike a slice, ZRANGE includes its last position."""
         if stop == 0:
             return Question(None, lambda _: {})
         options = [b"REV"] if reverse else []
@@ -243,7 +243,7 @@ def member_of(name: object) -> bytes:
 
 
 def _seconds_left(reply: int) -> int | None:
-    """Of a reply to PTTL. Rounded up, so that what still lives has time left."""
+    """Convert a reply to PTTL into seconds. It rounds up, so that a key that still exists never reports 0."""
     return None if reply == -2 else 0 if reply == -1 else max(1, -(-reply // 1000))
 
 
@@ -275,7 +275,7 @@ _JSON_BEGINS: Final = frozenset('"-0123456789[{ntf \t\n\r')
 
 
 def _refuse(constant: str) -> Any:
-    """JSON has no NaN and no Infinity, although Python reads them."""
+    """Raise an error for NaN and Infinity, which Python's parser accepts although they are not JSON."""
     raise ValueError(constant)
 
 

@@ -42,17 +42,17 @@ CLUSTER_TIMEOUT_MIN_MS: Final = 5_000
 UPDATE_ATTEMPTS_DEFAULT: Final = 3
 UPDATE_ATTEMPTS_MAX: Final = 100
 NOT_PICKLED: Final = "a client or bucket cannot be pickled: connect in the process that uses it"
-"""It would carry its password along, and open connections wherever it is unpickled."""
+"""The error for pickling a client, which would expose its password and open connections wherever it is unpickled."""
 
 _PUT: Final = b"*%d\r\n$6\r\nKV.PUT\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n$2\r\nOP\r\n$19\r\n%d\r\n%b"
 _PUT_WITH_CONTEXT: Final = (
     b"*9\r\n$6\r\nKV.PUT\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n$2\r\nOP\r\n$19\r\n%d\r\n$3\r\nCTX\r\n$%d\r\n%b\r\n"
 )
-"""What most puts are, in one go."""
+"""A precomputed format for the most common put, so that encoding it takes one operation."""
 _DELETE: Final = b"*%d\r\n$6\r\nKV.DEL\r\n$%d\r\n%b\r\n$2\r\nOP\r\n$19\r\n%d\r\n%b"
 _EMPTY_TIMEOUT: Final = option(b"TIMEOUT", b"")
 _UNORDERED: Final = b"UNORDERED"
-"""Requests on one connection do not wait for each other: each caller waits for its own."""
+"""The option that lets a node run a connection's requests concurrently, since each has its own caller."""
 _STRICT: Final = b"$6\r\nSTRICT\r\n"
 _GET: Final = b"*%d\r\n$6\r\nKV.GET\r\n$%d\r\n%b\r\n%b"
 
@@ -60,11 +60,11 @@ OPERATION_ID_MIN: Final = 10**18
 _OPERATION_IDS: Final = 8 * 10**18
 """Operation ids have 19 digits and fit in 63 bits."""
 _random: Final = Random()
-"""Seeded by the operating system. Not the one that applications may seed."""
+"""A private generator, seeded by the operating system, so that an application's `random.seed` cannot repeat ids."""
 
 
 def bucket_of(name: str | bytes) -> bytes:
-    """The bytes of a bucket's name; raises `CallerError` if it is none."""
+    """Return a bucket's name as bytes. Raises `CallerError` if the name is invalid."""
     bucket = name.encode() if isinstance(name, str) else bytes(name)
     check_bucket_name(bucket)
     return bucket
@@ -86,7 +86,7 @@ def name_of(bucket: bytes, key: object) -> bytes:
 
 
 def key_text(key: bytes) -> str:
-    """A key as listings show it; `name_of` takes it back."""
+    """Convert a key to text for a listing, in a form that `name_of` converts back to the same bytes."""
     return key.decode("utf-8", "surrogateescape")
 
 
@@ -114,7 +114,7 @@ def put_command(
     strict: bool,
     condition: bytes | None = None,
 ) -> Command:
-    """`condition`: as `condition_of` gives it."""
+    """Build a KV.PUT command. `condition` comes from `condition_of`."""
     name = name_of(bucket, key)
     if value.__class__ is bytes and codec is None and content_type is None:
         data, content_type = value, ""
@@ -192,18 +192,18 @@ def range_command(bucket: bytes, prefix: Key, start: Key, stop: Key, limit: int,
 
 
 def _part(text: Key) -> bytes:
-    """Of a key."""
+    """Convert a prefix or a bound of a key range to bytes."""
     return text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
 
 
 def listing_head(arguments: Sequence[bytes], limit: int, options: Sequence[tuple[bytes, bytes]]) -> bytes:
-    """The head of a command with a page size and those options that have a value."""
+    """Encode the start of a listing command: its `arguments`, the page size, and the `options` that have a value."""
     given = [part for option in options if option[1] for part in option]
     return encode(*arguments, b"LIMIT", b"%d" % limit, *given, b"TIMEOUT", b"")[: -len(_EMPTY_TIMEOUT)]
 
 
 def page_size(limit: int | None) -> int:
-    """How many keys to ask for when `limit` more are wanted (None: all)."""
+    """Return the size of the next page if `limit` more keys are wanted, or all keys if it is None."""
     if limit is None:
         return LIST_PAGE_KEYS_MAX
     if not isinstance(limit, int) or limit < 1:
@@ -212,7 +212,7 @@ def page_size(limit: int | None) -> int:
 
 
 def page_of_reply(reply: list[Any]) -> tuple[list[str], str]:
-    """(keys, next cursor) of a reply to KV.KEYS; an empty cursor: this was the last page."""
+    """Return the keys and the next cursor from a reply to KV.KEYS. An empty cursor marks the last page."""
     try:
         cursor, keys, *_ = reply
         return [key_text(key) for key in keys], "" if cursor is None else cursor.decode("ascii")
@@ -221,7 +221,7 @@ def page_of_reply(reply: list[Any]) -> tuple[list[str], str]:
 
 
 def range_of_reply(reply: list[Any], codec: Codec | None) -> tuple[list[tuple[str, Got]], str]:
-    """(keys with what they hold, next cursor) of a reply to KV.RANGE."""
+    """Return the keys with their values, and the next cursor, from a reply to KV.RANGE."""
     try:
         cursor, entries, *_ = reply
         found = [(key_text(split_name(name)[1]), got_of_reply(got, codec)) for name, got, *_ in entries]
@@ -244,14 +244,14 @@ def buckets_command() -> Command:
 
 
 def bucket_command(bucket: bytes, changes: Mapping[str, Any]) -> Command:
-    """Show a bucket's properties, or with `changes` change them. None: follow the cluster's defaults again."""
+    """Build the command that reads a bucket's properties, or applies `changes`. A value of None resets a property."""
     arguments = [f"{name}={FOLLOW if value is None else value}".encode() for name, value in changes.items()]
     safety = Safety.ONCE if changes else Safety.READ
     return Command("KV.BUCKET", encode(b"KV.BUCKET", bucket, *arguments), bytes, safety)
 
 
 def ring_command(known_version: int | None) -> Command:
-    """Ask for the ring, if `known_version` is given only for a newer one (null: there is none)."""
+    """Build the request for the ring. With `known_version`, the node replies null unless it has a newer ring."""
     arguments = [] if known_version is None else [b"%d" % known_version]
     return Command("KV.RING", encode(b"KV.RING", *arguments), bytes, Safety.READ, also=NoneType)
 
@@ -279,10 +279,10 @@ def object_of_reply(command: Command, reply: bytes) -> dict[str, Any]:
 
 
 def ring_of_reply(reply: bytes) -> tuple[Ring, int, Placement]:
-    """(the ring for readers, the default n or 0, the default placement) from a reply to KV.RING.
+    """Decode a reply to KV.RING into the ring for reads, the default n or 0, and the default placement.
 
-    Raises `PeerError` if the ring is invalid. A change in progress is left out: a later version names the new replicas
-    for reads.
+    Raises `PeerError` if the ring is invalid. A change in progress is left out, because a later version names the new
+    replicas for reads.
     """
     try:
         told = msgspec.json.decode(reply, type=RingReply)
@@ -309,7 +309,7 @@ def check_timeout(timeout_ms: float) -> float:
 
 
 def patient_ms(timeout_ms: float) -> float:
-    """The time limit of what asks the whole cluster, for a client whose calls have `timeout_ms`."""
+    """Return the longer time limit for commands that involve all nodes, given the client's usual `timeout_ms`."""
     return max(timeout_ms, CLUSTER_TIMEOUT_MIN_MS)
 
 
@@ -322,7 +322,7 @@ def operation_id() -> int:
 
 
 def renew_operation_ids() -> None:
-    """This is a forked child: go on with other random numbers than the parent."""
+    """Reseed the generator of operation ids in a forked child, so that its ids differ from the parent's."""
     _random.seed()
 
 
@@ -340,7 +340,7 @@ def update_restarts(attempts: object) -> int:
 
 
 def changed(value: Any) -> Any:
-    """What the function that was given to `update` returned."""
+    """Check and return the value that the `change` function of an `update` has produced."""
     if value is None:
         raise CallerError("the function given to update returned None: return the new value, or delete the key")
     return value
@@ -380,7 +380,7 @@ def _quorum(name: bytes, count: object) -> bytes:
 
 
 def seconds_of(ttl: object) -> bytes:
-    """A lifetime as commands have it; raises `CallerError` if it is none."""
+    """Encode a TTL as a command's argument. Raises `CallerError` if it is invalid."""
     if not isinstance(ttl, int) or not 0 <= ttl <= TTL_S_MAX:
         raise CallerError(f"ttl must be a whole number of seconds from 0 (for ever) to {TTL_S_MAX}; got {ttl!r}")
     return b"%d" % ttl

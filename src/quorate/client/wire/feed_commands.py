@@ -18,13 +18,13 @@ class Change(NamedTuple):
 
     key: str
     event: str
-    """`set` if it holds a value, of any type; otherwise `del` or `expired`."""
+    """The kind of change: `set` if the key now holds a value of any type, otherwise `del` or `expired`."""
     got: Got
-    """What it holds now."""
+    """The key's current values."""
 
 
 def feed_command(bucket: bytes, on: bool) -> Command:
-    """It is safe to repeat."""
+    """Build the command that turns a bucket's change feed on or off. It is safe to repeat."""
     return Command("KV.FEED", encode(b"KV.FEED", b"ON" if on else b"OFF", bucket), bytes, Safety.READ)
 
 
@@ -36,14 +36,14 @@ def changes_command(bucket: bytes, cursor: object) -> Command:
 
 
 def unrepeated(rows: list[Any], repeats: Repeats) -> list[Any]:
-    """The changes in a reply, without those whose state the reader has had already."""
+    """Return the changes in `rows`, without those whose state the reader has already received."""
     return [
         row for row in rows if repeats.is_new(row[0], (row[1] == b"set", row[2][0], *[one[3] for one in row[2][1]]))
     ]
 
 
 def changes_of_reply(reply: list[Any], codec: Codec | None, repeats: Repeats) -> tuple[list[Change], str, bool]:
-    """(changes, next cursor, whether more are waiting) of a reply to KV.CHANGES."""
+    """Decode a reply to KV.CHANGES into the changes, the next cursor, and whether more changes are waiting."""
     try:
         cursor, rows, more, *_ = reply
         rows = unrepeated(rows, repeats)

@@ -11,11 +11,11 @@ from quorate.client.wire.commands import key_text, listing_head
 from quorate.client.wire.protocol import Command, Safety, encode
 
 Value = str | bytes | int | float | Decimal
-"""What a query compares a field with."""
+"""The types of value with which a query can compare an indexed field."""
 
 
 def index_command(action: str, bucket: bytes, *arguments: str) -> Command:
-    """All of them are safe to repeat."""
+    """Build a KV.INDEX command. Every `action` is safe to repeat."""
     if not all(isinstance(argument, str) for argument in arguments):
         raise CallerError("an index's name, field and type are strings")
     texts = [argument.encode("utf-8", "surrogateescape") for argument in arguments]
@@ -43,7 +43,7 @@ def _text(value: object) -> bytes:
 
 
 def hits_of_reply(reply: list[Any], codec: Codec | None) -> tuple[list[tuple[str, Got]], str]:
-    """(keys with what they hold, next cursor) of a reply to KV.QUERY."""
+    """Return the keys with their values, and the next cursor, from a reply to KV.QUERY."""
     try:
         cursor, entries, *_ = reply
         return [(key_text(key), got_of_reply(got, codec)) for key, got, *_ in entries], cursor.decode("ascii")

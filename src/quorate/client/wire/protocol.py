@@ -1,10 +1,7 @@
 """The client's side of RESP: it encodes commands, and classifies error replies.
 
-A command is encoded once, and each attempt appends only its time limit. A reply is what hiredis returns: `bytes`,
-`list`, `int`, `None`, or a `hiredis.ReplyError`. What may follow a failed attempt depends on whether the node may have
-done the work. Only this module decides that, by assigning a `FailureKind`.
-
-Rejected: `hiredis.pack_command`, which takes twice the time of one `%`-format for commands whose shape is known.
+A command is encoded once, and each attempt appends only its time limit. Whether a failed attempt may be retried depends
+on whether the node may have done the work. Only this module decides that, by assigning a `FailureKind`.
 """
 
 from __future__ import annotations
@@ -18,24 +15,23 @@ import hiredis
 from quorate.base.limits import ATTEMPT_FIRST, ATTEMPT_MAX, ATTEMPT_STEP_MS
 
 Reply = Any
-"""bytes, int, list, None, `hiredis.ReplyError`, or an `AttemptFailure` made by the client itself."""
+"""A reply: bytes, int, list, None or `hiredis.ReplyError` from a node, or an `AttemptFailure` from the client."""
 
 NO_SLOT: Final = -1
 """The slot of commands that any node answers equally well."""
 
 
 class Safety(Enum):
-    """What a retry would do if the failed attempt was done after all."""
+    """Classifies commands by whether they can be retried after an attempt that may have been done."""
 
     READ = 0
-    """Nothing: reads change nothing."""
+    """The command changes nothing, so it can always be retried."""
     REPLAYABLE = 1
-    """Nothing: the write carries an operation id, and siblings with the same id are one write."""
+    """The write has an operation id, by which the nodes recognise a retry, so it can always be retried."""
     ONCE = 2
-    """Perhaps harm: it is retried only if it was certainly not done."""
+    """A repeat could do harm, so the command is retried only if it was certainly not done."""
     REPEATABLE = 3
-    """Nothing, unless another client has changed the same since. So the client does not retry it either, but the caller
-    may."""
+    """A repeat is harmless unless another client has written in between. Only the caller may decide to retry it."""
 
 
 class FailureKind(Enum):
@@ -44,7 +40,8 @@ class FailureKind(Enum):
     NOT_SENT = "not sent"
     """No connection could be made: certainly not done."""
     NO_ROOM = "no room"
-    """This client had too many other calls under way: certainly not done, and nothing against the node."""
+    """The client had too many calls in flight to send this one. It was certainly not done, and the node is not at
+    fault."""
     LOST = "connection lost"
     TIMED_OUT = "no answer"
     UNAVAILABLE = "unavailable"
@@ -74,7 +71,7 @@ NODE_IN_DOUBT: Final = (
     FailureKind.MALFORMED,
     FailureKind.DENIED,
 )
-"""These failures speak against the node itself; the others were sent by a node that is well."""
+"""The failures that make the client suspect a node. All others are replies from a working node."""
 
 
 class AttemptFailure:
@@ -87,7 +84,10 @@ class AttemptFailure:
 
 
 class Command:
-    """An encoded command; `timed` commands want a time limit after `head`, `dated` ones with the time of sending."""
+    """An encoded command, with what the retry policy needs to know about it.
+
+    Each attempt of a `timed` command appends its time limit to `head`, and that of a `dated` one also its send time.
+    """
 
     __slots__ = (
         "age_ms",
@@ -119,33 +119,33 @@ class Command:
         self.verb = verb
         self.head = head
         self.expects = expects
-        """The exact class of a good reply: `bytes` or `list`."""
+        """The exact type of a successful reply, such as `bytes` or `list`."""
         self.safety = safety
         self.slot = slot
         self.timed = timed
         self.also = also
-        """The class of another good reply, if there is one."""
+        """A second type that a successful reply may have, if there is one."""
         self.may_be_done = False
         """True for a write with an attempt whose outcome is unknown."""
         self.first_sent_ms = 0.0
-        """When the first such attempt was sent."""
+        """When the first attempt with an unknown outcome was sent."""
         self.repeated = False
-        """Another command may have sent the same write before, or may send it later."""
+        """True if the same write may also be sent by another command, as when an import is resumed."""
         self.age_ms = 0.0
-        """If another command has sent the same write: how long before this one's first attempt."""
+        """If an earlier command has sent the same write, how long before this command's first attempt it did so."""
         self.waited_ms = 0.0
-        """How long it has waited in its client's queue: that does not count for its time limit."""
+        """The time that the command has waited in the client's queue, which does not count towards its time limit."""
         self.dated = dated
-        """The node must not begin it once the attempt was given up: another node may have done it by then, and a later
-        write of the same client after it."""
+        """True if a node must refuse an attempt that arrives after its deadline. By then, another node may have done
+        the write, and the client's next one too."""
 
     def to_any_node(self) -> Command:
-        """The same, as if every node answered it equally well."""
+        """Return a copy of this command without a slot, so that it can be routed to any node."""
         return Command(self.verb, self.head, self.expects, self.safety, NO_SLOT, self.timed, self.also, self.dated)
 
     def payload(self, attempt_ms: float, now_ms: float, distance_ms: float = 0.0) -> bytes:
-        """The bytes to send now for an attempt that is given up after `attempt_ms`, of which the way there and back
-        takes `distance_ms`."""
+        """Return the bytes for an attempt with the time limit `attempt_ms`, of which the round trip takes
+        `distance_ms`."""
         if self.dated:
             limit = limit_ms(attempt_ms - distance_ms)
             if self.may_be_done or self.age_ms:
@@ -163,21 +163,21 @@ class Command:
 
 
 def encode(*arguments: bytes) -> bytes:
-    """A command as RESP: an array of bulk strings."""
+    """Encode a command in RESP, as an array of bulk strings."""
     parts = [b"*%d\r\n" % len(arguments)]
     parts += [b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in arguments]
     return b"".join(parts)
 
 
 def option(name: bytes, value: bytes) -> bytes:
-    """Two more bulk strings of a command."""
+    """Encode an option's name and value as two bulk strings, to be appended to a command."""
     return b"$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(name), name, len(value), value)
 
 
 _DATED_LIMIT: Final = b"$7\r\nTIMEOUT\r\n$18\r\n%05d@%012d\r\n"
-"""As `time_limit`, with the client's clock."""
+"""The format of the TIMEOUT option for a dated command: the time limit, and the client's clock."""
 _REPEATED_LIMIT: Final = b"$7\r\nTIMEOUT\r\n$26\r\n%05d@%012d:%07d\r\n"
-"""Of a write that is repeated, or may be: the attempt number gives its age."""
+"""The format of the TIMEOUT option for a write that may be repeated. Its last number encodes the write's age."""
 _DATE: Final = re.compile(rb"\r\nTIMEOUT\r\n\$\d\d\r\n\d{5}@(\d{12})(?::(\d{7}))?\r\n\Z")
 _DATE_BYTES_MAX: Final = 64
 _TIME_LIMITS_KEPT_MAX: Final = 4_096
@@ -185,7 +185,7 @@ _time_limits: Final[dict[int, bytes]] = {}
 
 
 def sent_at(payload: bytes, now_ms: float) -> bytes:
-    """The same payload, sent at another time than it was made for."""
+    """Return `payload` with its send time changed to `now_ms`, because its sending was delayed."""
     found = _DATE.search(payload, max(0, len(payload) - _DATE_BYTES_MAX))
     if found is None:
         return payload
@@ -193,22 +193,22 @@ def sent_at(payload: bytes, now_ms: float) -> bytes:
     if found[2] is None:
         return b"%b%012d\r\n" % (head, now_ms)
     attempt = int(found[2])
-    if attempt > ATTEMPT_FIRST:  # The repeat has become older.
+    if attempt > ATTEMPT_FIRST:  # The payload is a retry, so the delay also adds to the age of its write.
         attempt = min(attempt + max(0, int(now_ms) - int(found[1])) // ATTEMPT_STEP_MS + 1, ATTEMPT_MAX)
     return b"%b%012d:%07d\r\n" % (head, now_ms, attempt)
 
 
 def limit_ms(attempt_ms: float) -> int:
-    """How long a node may take for an attempt: a tenth less than the client waits for it.
+    """Return the time limit to send to the node, which is a tenth less than the client waits.
 
-    A node that is alive so answers in time, if only with an error; silence then means that the node is in trouble.
+    A working node therefore always answers in time, if only with an error, and silence means that it is in trouble.
     """
     found = int(attempt_ms * 0.9)
     return found if found > 0 else 1
 
 
 def time_limit(attempt_ms: float) -> bytes:
-    """`TIMEOUT` for an attempt."""
+    """Encode the TIMEOUT option for an attempt that the client gives up after `attempt_ms`."""
     allowed_ms = limit_ms(attempt_ms)
     encoded = _time_limits.get(allowed_ms)
     if encoded is None:
@@ -244,7 +244,8 @@ def told_late(reply: Reply) -> bool:
 
 
 def failure_of(command: Command, reply: Reply) -> AttemptFailure:
-    """What a reply that `command` does not accept means. An error with an unknown prefix may stand for anything."""
+    """Classify a reply that `command` does not accept. After an unknown kind of error, the command may have been
+    done."""
     if isinstance(reply, AttemptFailure):
         return reply
     if not isinstance(reply, hiredis.ReplyError):
@@ -256,7 +257,7 @@ def failure_of(command: Command, reply: Reply) -> AttemptFailure:
 
 
 def failure_of_error(text: str) -> AttemptFailure:
-    """What an error reply means, by its first word."""
+    """Classify an error reply by its first word."""
     if text == FULL:
         return AttemptFailure(FailureKind.NOT_SENT, "the node takes no more connections")
     prefix, _, message = text.partition(" ")

@@ -8,7 +8,7 @@ from quorate.dynamo.ring.transition import StagedRing
 
 
 class Placement(msgspec.Struct, frozen=True):
-    """What of a bucket's properties decides which regions its requests go to. Unknown ones are passed over."""
+    """The properties of a bucket that decide which regions its requests go to. Other properties are ignored."""
 
     conflicts: str = ""
     every_region: bool = False
@@ -21,4 +21,4 @@ class RingReply(StagedRing, frozen=True):
     default_n: int = 0
     """The n of buckets without properties; 0 if the node does not report it."""
     defaults: Placement = Placement()
-    """With several regions: of buckets that were not set."""
+    """The placement of buckets without properties, if the cluster has several regions."""

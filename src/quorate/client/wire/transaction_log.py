@@ -12,21 +12,22 @@ from quorate.client.wire.commands import seconds_of
 from quorate.client.wire.protocol import Command, Safety, encode
 
 Replies = dict[bytes, list[Any]]
-"""The name of a key → the reply to KV.GET."""
+"""The reply to KV.GET for each key, by the key's name."""
 
 
 class TransactionLog:
-    """`snapshot`: what the keys held at one moment, after the previous run met a conflict."""
+    """Records the reads and writes of one run. After a conflict, `snapshot` has the keys' values for the next run."""
 
     def __init__(self, snapshot: Replies | None = None) -> None:
         self._snapshot = snapshot or {}
         self._reads: Replies = {}
         self._writes: dict[bytes, tuple[bytes, ...]] = {}
-        """The name of a key → the clause of its last write."""
+        """The KV.TRANSACT clause of each key's last write, by the key's name."""
         self._open = True
 
     def known(self, name: bytes, codec: Codec | None) -> Got | None:
-        """What the transaction sees under a key. None: it has to read the key."""
+        """Return the key's value as this transaction sees it, or None if the key must first be read from the
+        cluster."""
         self._check_open()
         write = self._writes.get(name)
         if write is not None:
@@ -35,7 +36,7 @@ class TransactionLog:
         return None if reply is None else self.read(name, reply, codec)
 
     def read(self, name: bytes, reply: list[Any], codec: Codec | None) -> Got:
-        """Note a read. Of two concurrent reads of a key, the first counts."""
+        """Record the `reply` to a read, and return its value. Of two concurrent reads of a key, the first counts."""
         self._check_open()
         return got_of_reply(self._reads.setdefault(name, reply), codec)
 
@@ -49,7 +50,7 @@ class TransactionLog:
         self._writes[name] = (b"DEL", name)
 
     def close(self, failed: bool) -> None:
-        """The function has ended. If it has `failed`, only its reads remain to be checked."""
+        """End the run. If the function has `failed`, drop its writes, so that the commit only validates its reads."""
         self._open = False
         if failed:
             self._writes.clear()
@@ -59,7 +60,7 @@ class TransactionLog:
         return bool(self._writes)
 
     def command(self) -> tuple[Command, bytes] | None:
-        """The commit, and the bucket to route it by. None: there is nothing to write or to check."""
+        """Return the commit command and the bucket to route it by, or None if there is nothing to write or validate."""
         if not self._writes and self._reads.keys() <= self._snapshot.keys():
             return None
         names = list(dict.fromkeys([*self._writes, *self._reads]))
@@ -68,11 +69,12 @@ class TransactionLog:
         clauses = [(b"IF", name, reply[0]) for name, reply in self._reads.items()] + list(self._writes.values())
         head = encode(b"KV.TRANSACT", *[part for clause in clauses for part in clause])
         safety = Safety.ONCE if self._writes else Safety.READ
-        first = min(self._writes or self._reads)  # Transactions on the same keys meet at one node.
+        # Route by the smallest key, so that transactions on the same keys go to the same node.
+        first = min(self._writes or self._reads)
         return Command("the transaction", head, bytes, safety, slot_of_name(first), also=list), split_name(first)[0]
 
     def snapshot_in(self, reply: list[Any]) -> Replies:
-        """What the keys hold now, from the reply to a commit that met a conflict."""
+        """Return the keys' current values from the reply to a commit that met a conflict."""
         if len(reply) != len(self._reads):
             raise PeerError("the node's reply to KV.TRANSACT does not have one entry for each condition")
         for entry in reply:

@@ -1,1 +1,1 @@
-"""Backups: writing a node's part of one, looking at what there is, and reading the parts together."""
+"""Writes, verifies and reads backups. Start with `parts`, which describes the layout of a backup."""

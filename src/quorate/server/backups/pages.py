@@ -1,4 +1,4 @@
-"""The pages of large collections in a backup. A page is the same in every part that has it, so any intact copy does."""
+"""Reads the pages of large collections from a backup. Pages are immutable, so any part's intact copy will do."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from quorate.node.pages.page_set import PageSet, Rows, children_in, id_of, page_
 
 
 def _log_in(snapshot: Snapshot, key: bytes) -> PageLog:
-    """As far as it can be read."""
+    """Return the page log of the collection `key` in one part, as far as it is readable."""
     log, prefix = PageLog(), log_prefix(key)
     with suppress(StorageError):
         for stored_key, entry in snapshot.scan(Space.DATA, prefix, prefix_end(prefix)):
@@ -25,12 +25,12 @@ def _log_in(snapshot: Snapshot, key: bytes) -> PageLog:
 
 
 class BackupPages:
-    """Of all parts together."""
+    """Looks up pages in all parts of a backup."""
 
     def __init__(self, snapshots: Iterable[Snapshot]) -> None:
         self._snapshots = list(snapshots)
         self._logs: tuple[bytes, list[PageLog]] = (b"", [])
-        """The last storage key that had a page in no part's store, and its log in each part."""
+        """A cache of one collection's page log in each part, for pages that are not stored on their own."""
 
     def of(self, key: bytes) -> PageSet:
         return PageSet(key, partial(self._rows, key))
@@ -55,12 +55,13 @@ class BackupPages:
             with suppress(StorageError):
                 encoded = snapshot.get(Space.DATA, page_key(key, page))
                 if encoded is not None and id_of(encoded) == page:
-                    self._snapshots.insert(0, self._snapshots.pop(place))  # It probably has the next page too.
+                    # Try this part first next time, because it probably has the next page too.
+                    self._snapshots.insert(0, self._snapshots.pop(place))
                     return encoded
         return None
 
     def below(self, pages: PageSet, roots: Iterable[bytes]) -> Iterator[bytes]:
-        """The encoded pages of these trees, children first. Raises `PagesMissing`."""
+        """Yield the encoded pages of the trees under `roots`, children first. Raises `PagesMissing`."""
         for root in roots:
             encoded = pages.made[root].encoded if root in pages.made else self._encoded(pages.key, root)
             if encoded is None:

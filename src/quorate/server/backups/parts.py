@@ -1,14 +1,12 @@
-"""What a backup looks like on a disk, and whether it is whole.
+"""The layout of a backup folder, and the checks of whether a backup is complete.
 
-    FOLDER / 20261223T161500Z / n1 / part.json     what the part contains, written last
+    FOLDER / 20261223T161500Z / n1 / part.json     the list of the part's files, written last
                                      store/        a copy of the node's store
              cluster / ID                          the cluster that the folder belongs to
 
-Each part describes itself and the cluster. So there is no central file that could be missing, and parts that nodes have
-written to disks of their own make a backup once they are copied into one folder. A part without `part.json` was broken
-off, and counts as missing.
-
-Files are shared between backups by hard links, so no file of a part is ever changed.
+Each node writes one *part*, which describes both itself and the cluster. So there is no central file that could be
+lost, and parts from several disks form a backup once they are copied into one folder. A part without `part.json` was
+interrupted, and counts as missing. Backups share files through hard links, so no file is ever changed.
 """
 
 from __future__ import annotations
@@ -49,7 +47,7 @@ class StoredFile(msgspec.Struct, frozen=True):
     name: str
     size_bytes: int
     checksum: str
-    """xxh3-128."""
+    """The xxh3-128 hash of the file's content, in hexadecimal digits."""
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -60,38 +58,39 @@ class Part(msgspec.Struct, frozen=True):
     cluster_id: str
     node: str
     number: int
-    """Member number in the ring."""
+    """The node's member number in the ring."""
     at: str
-    """When the copy was made: UTC, ISO 8601."""
+    """When the store was copied, in UTC and ISO 8601."""
     software: str
     members: list[str]
-    """The names of all nodes that the backup should have a part of."""
+    """The names of all nodes that should have a part in this backup."""
     metadata: str
-    """Ring and bucket properties (`ClusterMetadata`): msgpack in hexadecimal digits."""
+    """The ring and bucket properties (`ClusterMetadata`), as msgpack in hexadecimal digits."""
     unfilled: list[int]
-    """Partitions of which the node may have lacked writes, because it was being filled after a lost disk."""
+    """The partitions in which the node may have lacked writes, because it was bootstrapping after losing its disk."""
     receives_hints: bool
-    """Other nodes were delivering hints to this one."""
+    """True if other nodes were still delivering hints to this node, so that it may have lacked writes."""
     epochs: int
-    """Above all that the node has used (`dynamo.versions.actor`)."""
+    """An upper bound of the actor epochs that the node has used. A restored cluster must continue above it."""
     files: list[StoredFile]
     feature_level: int = FIRST_LEVEL
-    """The cluster's, after the copy was made. It is the file's format, so older programs refuse the part."""
+    """The cluster's feature level after the copy. Programs that do not support it refuse the part."""
     users: dict[str, User] | None = None
-    """With the hashes of their passwords. None in backups of Quorate 0.1, whose `metadata` has only their rights."""
+    """The users, with their password hashes. None in backups of Quorate 0.1, whose `metadata` has only their rights."""
     traces: str = ""
-    """The node's notes (`Traces`): msgpack in hexadecimal digits. Empty in backups of Quorate 0.2 and before."""
+    """The node's record of buckets with transactions (`Traces`), as msgpack in hexadecimal digits. Empty before 0.3."""
 
     @property
     def size_bytes(self) -> int:
         return sum(file.size_bytes for file in self.files)
 
     def cluster(self) -> ClusterMetadata:
-        """See `decode_metadata`."""
+        """Decode the ring and bucket properties of this part. Raises `CallerError` if they are unreadable."""
         return decode_metadata(self.metadata)
 
     def noted_traces(self) -> Traces:
-        """Only these notes know of transactions that have left no traces. Raises `CallerError`."""
+        """Return the node's record of buckets with transactions, which also covers keys without traces. Raises
+        `CallerError`."""
         if may_lack_traces(self.cluster().level, self.feature_level):
             return UNKNOWN_TRACES
         try:
@@ -101,26 +100,26 @@ class Part(msgspec.Struct, frozen=True):
 
 
 class Backup(msgspec.Struct):
-    """One backup, as far as it is in a folder."""
+    """The parts of one backup that are in a folder, and what verifying them has found."""
 
     id: str
     path: Path
     parts: dict[str, Part]
-    """By the node's name."""
+    """The intact parts, by the name of their node."""
     problems: dict[str, str]
-    """Node → what is wrong with its part."""
+    """A description of what is wrong with each faulty part, by the name of its node."""
     damaged: dict[str, Part] = {}
-    """Parts with damaged tables. The rest of them can be read."""
+    """The parts that have damaged tables, but are otherwise readable."""
     gaps: dict[str, list[Gap]] | None = None
-    """Node → what cannot be read of its part. None until the records were read (`verification`)."""
+    """The unreadable key ranges of each node's part, or None until `verification` has read the records."""
     records: int = 0
     too_large: list[bytes] = []
-    """The names of the first keys whose records no restore can load."""
+    """The names of the first few keys whose records are too large to be restored."""
     buckets: set[bytes] = set()
     traces: dict[bytes, int] = {}
-    """Of the `conflicts=none` buckets that have any (`node.transactions.traces`)."""
+    """The transaction traces of each `conflicts=none` bucket that has any."""
     untraced: set[bytes] = set()
-    """Those of them that may have had transactions at the level before traces. A restore gives their keys a trace."""
+    """The buckets that may have had transactions before traces existed. A restore gives all their keys a trace."""
 
     @property
     def readable(self) -> dict[str, Part]:
@@ -128,7 +127,7 @@ class Backup(msgspec.Struct):
 
     @property
     def newest(self) -> Part:
-        """The part that knows the latest ring."""
+        """The readable part that has the latest version of the ring."""
         assert self.readable, "only a backup with parts has one"
         return max(self.readable.values(), key=lambda part: (part.cluster().ring.version, part.node))
 
@@ -142,22 +141,24 @@ class Backup(msgspec.Struct):
 
     @property
     def feature_level(self) -> int:
-        """The level that a cluster needs to take in these records."""
+        """The lowest feature level that a cluster needs to load this backup."""
         return max((part.feature_level for part in self.readable.values()), default=FIRST_LEVEL)
 
     @property
     def missing(self) -> list[str]:
-        """Nodes without a usable part."""
+        """The names of the nodes that should have a part in this backup, but have no intact one."""
         return [name for name in self.newest.members if name not in self.parts] if self.parts else []
 
     @property
     def straddles_conversion(self) -> bool:
-        """See `node.restore.coverage.straddles_conversion`."""
+        """True if a bucket left `conflicts=none` while the nodes were copying, so that their parts are inconsistent."""
         return bool(self.readable) and straddles_conversion([part.cluster() for part in self.readable.values()])
 
     def uncovered(self) -> tuple[int, int]:
-        """(partitions of which acknowledged writes may be missing, all partitions); of a backup of one region, writes
-        that were acknowledged there."""
+        """Return the number of partitions that may lack acknowledged writes, and the number of all partitions.
+
+        For a backup of one region, only writes that were acknowledged in that region count.
+        """
         parts = self.parts if self.gaps is None else self.readable
         if not parts:
             return 1, 1
@@ -177,14 +178,17 @@ class Backup(msgspec.Struct):
         return min(found + more, partitions), partitions
 
     def exclude(self, node: str, problem: str) -> None:
-        """Do without the part of `node`."""
+        """Stop using the part of `node`, and record `problem` as the reason."""
         self.problems[node] = problem
         self.parts.pop(node, None)
         self.damaged.pop(node, None)
 
 
 def _lacking(gaps: dict[str, list[Gap]], partitions: int) -> dict[frozenset[str], set[int]]:
-    """Nodes that all lack one key → the partitions of such keys. Gaps that do not overlap cover for each other."""
+    """Group the unreadable ranges: for each set of nodes that all lack some key, return the partitions of such keys.
+
+    Gaps that do not overlap do no harm, because another part has the key.
+    """
     ranges = [(node, *_storage_keys(gap)) for node, found in gaps.items() for gap in found]
     lacking: dict[frozenset[str], set[int]] = {}
     for _, point, _ in ranges:
@@ -196,14 +200,15 @@ def _lacking(gaps: dict[str, list[Gap]], partitions: int) -> dict[frozenset[str]
 
 
 def _storage_keys(gap: Gap) -> tuple[bytes, bytes]:
-    """The key of a hint has the number of its replica in front."""
+    """Return the range of storage keys in `gap`. The key of a hint begins with its replica's number, which is
+    removed."""
     if gap.space == Space.DATA:
         return gap.start, gap.end
     return (gap.start[2:], gap.end[2:]) if gap.start[:2] == gap.end[:2] else (b"", b"\xff\xff\xff")
 
 
 def decode_metadata(digits: str) -> ClusterMetadata:
-    """`Part.metadata` as it was. Raises `CallerError` if another version has written something else."""
+    """Decode `Part.metadata`. Raises `CallerError` if an incompatible version has written it."""
     try:
         return _decode_metadata(bytes.fromhex(digits))
     except (ValueError, RecursionError) as error:
@@ -218,7 +223,8 @@ def is_id(name: str) -> bool:
 
 
 def folder_of(node: str) -> str:
-    """The name of the folder for a node's part: the node's own where a file can be called that."""
+    """Return the folder name for a node's part: the node's name, with characters escaped that a file name cannot
+    have."""
     name = quote(node, safe=" ")
     return "%2E" + name[1:] if name.startswith(".") else name
 
@@ -234,14 +240,15 @@ def backup_ids(folder: Path) -> list[str]:
 
 
 def read_part(directory: Path) -> Part | None:
-    """The part in `directory`; None if there is none, or it was broken off. Raises `StartupError` if it is damaged."""
+    """Read the part in `directory`. Return None if it is missing or unfinished, and raise `StartupError` if it is
+    damaged."""
     return read_as(directory / PART_NAME, Part, "the list of files", "use another backup")
 
 
 def read_backup(folder: Path, backup_id: str) -> Backup:
-    """The backup `backup_id` in `folder`, without a look at its data. Raises `NewerFormat` if any part has one."""
+    """Read the descriptions of a backup's parts, without checking their data. Raises `NewerFormat` for a newer part."""
     backup = Backup(backup_id, folder / backup_id, {}, {})
-    with contextlib.suppress(FileNotFoundError):  # Another node is just removing it.
+    with contextlib.suppress(FileNotFoundError):  # Another node may be removing this backup right now.
         for directory in sorted(backup.path.iterdir()):
             try:
                 part = read_part(directory)
@@ -304,7 +311,7 @@ def _problem(path: Path, file: StoredFile, on_bytes: Callable[[int], None]) -> s
 
 
 def pieces(path: Path) -> Iterator[bytes]:
-    """The content of a file. Raises `OSError`."""
+    """Yield the content of the file at `path` in pieces of `PIECE_BYTES`. Raises `OSError`."""
     with path.open("rb", buffering=0) as file:
         while piece := file.read(PIECE_BYTES):
             yield piece

@@ -1,16 +1,12 @@
-"""Reading a backup: the records of all its parts as one stream, each key once.
+"""Reads the records of all parts of a backup as one sorted stream, in which each key appears once.
 
-Hints are data as well. A write that was acknowledged while its replicas were unreachable may be nowhere else, so the
-hints in a part are read beside its records, one stream for each node that they were kept for.
+Versions of a key are merged as they are between replicas. So the parts need not be from the same instant, one part can
+replace a damaged one, and the new cluster can have other members and partitions.
 
-Versions of a key merge as they do between replicas. So the parts need not be from one instant, one part can stand in
-for a damaged one, and the new cluster can have other members and partitions.
+Hints are read too, because a write that was acknowledged while its replicas were unreachable may exist nowhere else.
 
-An intent is resolved by its primary's record. That is right because transactions pause while the nodes make their
-copies (`node.transactions.backup_pause`).
-
-Rejected: a backup read through one node (slow, and without tombstones and hints); a central list of the parts (it could
-be lost); a barrier for all writes (one slow node would hold them up).
+A transaction's intent is resolved from its primary key's record. That is correct because transactions pause while the
+nodes copy their stores.
 """
 
 from __future__ import annotations
@@ -49,17 +45,17 @@ from quorate.storage.envelope import unpack
 log = logging.getLogger("quorate.backup")
 
 _NEVER_WRITTEN: Final = b"\x80"
-"""An encoded clock without events. Such a record has only carried an intent."""
+"""The encoding of an empty clock. A record with that clock has only ever held a transaction's intent."""
 _PRIMARIES_KEPT: Final = 16
 GAPS_MAX: Final = 1_000
-"""Of one part. With more, all of it counts as one gap."""
+"""The most unreadable ranges that are tracked for one part. With more, the whole part counts as unreadable."""
 
 
 def _resolved(body: bytes) -> bytes:
     try:
         record = decode_record(body)
     except msgspec.DecodeError:
-        return body  # Reported where it is used.
+        return body  # Pass an undecodable record on unchanged. The code that uses it reports the error.
     return encode_record(resolve_last_write_wins(record)) if len(record.siblings) > 1 else body
 
 
@@ -81,7 +77,7 @@ class BackupReader:
         self._ring = backup.newest.cluster().ring
         self.partitions = self._ring.partitions
         self.damaged = 0
-        """Records and blocks that could not be read."""
+        """The number of records and blocks that could not be read."""
         self.gaps: dict[str, list[Gap]] = {node: [] for node in backup.readable}
         self._bucket_epochs = backup.newest.cluster().bucket_epochs
         self._bucket = self._bucket_epochs.live(bucket) if bucket else b""
@@ -91,10 +87,10 @@ class BackupReader:
         self._stored_pages = BackupPages(self._snapshots.values())
         self._with_endings = [one for one in self._snapshots.values() if _may_have_endings(one)]
         self._pages = PageSet()
-        """Of the key that is being read. Merges and intents add to them."""
+        """The pages of the key that is being read, including those that merges and intents have created."""
 
     def records(self) -> Iterator[StoredRecord]:
-        """(storage key, body) of each key in a live bucket epoch, under the bucket's name."""
+        """Yield the storage key and record of each key in a live bucket epoch. The key has the bucket's plain name."""
         resolves = cache(self._resolves)
         body_of = lru_cache(_PRIMARIES_KEPT)(self._body_of)
         streams = [stream for node in self._snapshots for stream in self._streams(node)]
@@ -120,22 +116,24 @@ class BackupReader:
                 yield key if named == prefix else named + key[len(prefix) :], _resolved(body) if shows_one else body
 
     def pages(self, body: bytes) -> Iterator[bytes]:
-        """The encoded pages of the record that `records` has just given, children first."""
+        """Yield the encoded pages of the record that `records` has just yielded, children first."""
         return self._stored_pages.below(self._pages, roots_in(body))
 
     def _without_ended_attempts(self, key: bytes, body: bytes, shows_one: bool) -> bytes:
-        """The parts may be from two sides of a partition, which had not compared their retries yet."""
+        """Remove siblings that are duplicates from retries. The parts may be from two sides of a partition that had
+        both."""
         try:
             record = decode_record(body)
         except msgspec.DecodeError:
-            return body  # Reported where it is used.
+            return body  # Pass an undecodable record on unchanged. The code that uses it reports the error.
         shown = with_names_restored(record, partial(self._endings, key), shows_one)
         return body if shown is record else encode_record(shown)
 
     def _endings(self, key: bytes, operation: int) -> list[DeduplicationEntry]:
         found: list[DeduplicationEntry] = []
         for snapshot in self._with_endings:
-            with suppress(StorageError):  # Other parts have them too.
+            # Skip a damaged part, because other parts have the same deduplication entries.
+            with suppress(StorageError):
                 found += endings_in(partial(snapshot.get, Space.META), key, operation)
         return found
 
@@ -157,11 +155,12 @@ class BackupReader:
             self._note(node, Gap(Space.DATA, key, key + b"\0"))
 
     def _body_of(self, name: KeyName) -> bytes | None:
-        """The record of one register, also of a bucket that is not being read. Only its marks are needed."""
+        """Return the merged record of one key in any `conflicts=none` bucket, to look up a transaction's commit
+        record."""
         key = storage_key(self._ring.partition_of_slot(slot_of_name(canonical_name(*name))), *name)
         bodies = []
         for snapshot in self._snapshots.values():
-            with suppress(DamagedRecord):  # It is counted when its turn comes.
+            with suppress(DamagedRecord):  # Skip a damaged copy. It is counted when the scan reaches its key.
                 if (stored := snapshot.get(Space.DATA, key)) is not None:
                     bodies.append(unpack(key, stored)[2])
         return joined(bodies, lambda left, right: left) if bodies else None
@@ -170,7 +169,8 @@ class BackupReader:
         return self._newest.properties(bucket_name(split_storage_key(key)[1])).serialised
 
     def _resolves(self, bucket: bytes) -> bool:
-        """True if the bucket showed only the last write. Its losers must not return as siblings."""
+        """True if `bucket` showed only the latest write, so that older concurrent values must not return as
+        siblings."""
         return all(table.properties(bucket).conflicts != "siblings" for table in self._tables)
 
     def close(self) -> None:
@@ -182,14 +182,14 @@ class BackupReader:
         return [self._whole(node, Space.DATA, b""), *hints]
 
     def _hinted_replicas(self, node: str) -> Iterator[bytes]:
-        """The prefixes of the hints in a part."""
+        """Yield the key prefix of each replica for which the part of `node` has hints."""
         snapshot, start = self._snapshots[node], b"\0\0"
         while first := next(readable_pairs(snapshot, Space.HINTS, start, END, partial(self._note, node)), None):
             yield first[0][:2]
             start = prefix_end(first[0][:2])
 
     def _whole(self, node: str, space: Space, prefix: bytes) -> Iterator[StoredRecord]:
-        """The intact records under `prefix`."""
+        """Yield the intact records under `prefix` in the part of `node`, and record the gaps."""
         snapshot, note, has_hints = self._snapshots[node], partial(self._note, node), space == Space.HINTS
         for start, end in self._ranges():
             for key, stored in readable_pairs(snapshot, space, prefix + start, prefix + end, note):

@@ -1,5 +1,4 @@
-"""The node's side of `quorate backup`: it writes one part at a time, off the event loop
-(`node.restore.backups.Backups`)."""
+"""The node's side of `quorate backup`. It writes one part at a time, in a background thread."""
 
 from __future__ import annotations
 
@@ -34,7 +33,7 @@ log = logging.getLogger("quorate.backup")
 
 
 class _Written:
-    """The part that is being written, or was last."""
+    """The state of the part that is being written, or was written last."""
 
     def __init__(self, backup_id: str, node: Node) -> None:
         self.backup_id = backup_id
@@ -45,9 +44,9 @@ class _Written:
         self.traces = node.storage.registers.traced.traces()
         self.receives_hints = bool(node.bootstrap.owing)
         self.paused = node.backup_pause.holds_for_backup
-        """Transactions were to pause until the store is copied."""
+        """True if transactions were paused when the backup began. They must stay paused until the store is copied."""
         self.pinned = False
-        """The store is copied: later writes are not in this part."""
+        """True once the store is copied, so that later writes cannot get into this part."""
         self.progress = Progress()
         self.problem = ""
         self.ended = False
@@ -57,9 +56,9 @@ class _Written:
 
 
 class BackupService:
-    """Implements `node.restore.backups.Backups` for the store that `copy_store` copies.
+    """Implements `Backups` for the store that `copy_store` copies.
 
-    `copy`: where the copy of the store is made, on the same file system as the store.
+    The temporary copy is made at `copy`, which must be on the same file system as the store.
     """
 
     def __init__(
@@ -76,7 +75,8 @@ class BackupService:
         self._copy = copy
         self._scheduler = scheduler
         self._written: _Written | None = None
-        shutil.rmtree(copy, ignore_errors=True)  # Of an earlier incarnation: it keeps files that the store has dropped.
+        # Remove a copy that a crash has left behind, because it keeps deleted files on the disk.
+        shutil.rmtree(copy, ignore_errors=True)
 
     def start(
         self, folder: str, backup_id: str, full: bool, regional: bool, reply: Callable[[Admin | Failure], None]
@@ -89,7 +89,7 @@ class BackupService:
             reply(Failure("caller", f"a backup needs an absolute path and a time as its id; got {folder}, {backup_id}"))
             return
         if self._node.storage.stamps.missed:
-            # Its old copies of keys that were deleted since are not removed yet, and would come back with a restore.
+            # This node may still have keys that were deleted after its snapshot, and a restore would revive them.
             reply(Failure("unavailable", "this node is still comparing its data, which is from a snapshot; try later"))
             return
         written = self._written = _Written(backup_id, self._node)
@@ -124,7 +124,7 @@ class BackupService:
             reply(Admin(self._document()))
 
     def last(self) -> LastBackup | None:
-        """The part that was begun last, for the console."""
+        """Return the state of the most recent part, for the dashboard."""
         return None if self._written is None else msgspec.convert(self._document(), LastBackup)
 
     def prune(self, folder: str, keep: int, reply: Callable[[Admin | Failure], None]) -> None:
@@ -145,7 +145,7 @@ class BackupService:
         threading.Thread(target=remove, name="quorate-backup-prune", daemon=True).start()
 
     def stop(self) -> None:
-        """Break off what is being written. The store may be closed afterwards."""
+        """Cancel the part that is being written, and wait for its thread. The store may be closed afterwards."""
         if self._written is not None and self._running():
             self._written.progress.cancelled.set()
             self._written.thread.join(STOP_TIMEOUT_S)
@@ -154,7 +154,7 @@ class BackupService:
         return self._written is not None and not self._written.ended
 
     def _write(self, written: _Written, writer: PartWriter) -> None:
-        """In the part's own thread."""
+        """Write the part, and record the outcome in `written`. Runs in the backup thread."""
 
         def on_copied() -> None:
             if written.paused and not self._node.backup_pause.holds_for_backup:
@@ -173,7 +173,8 @@ class BackupService:
         written.ended = True
 
     def _describer(self, written: _Written, regional: bool) -> Callable[[list[StoredFile]], Part]:
-        """What is written beside the files. The ring is that of the moment when the copy was ordered."""
+        """Return the function that builds `part.json` from the list of files. It uses the ring at the start of the
+        backup."""
         node, identity = self._node, self._identity
         ring = node.ring()
         own = region_of(ring, identity.number)
@@ -191,7 +192,8 @@ class BackupService:
                 metadata=written.metadata,
                 unfilled=written.unfilled,
                 receives_hints=written.receives_hints,
-                epochs=node.storage.epochs.reserved,  # Now, after the copy was made: it is above all that is in there.
+                # Read the epochs after the copy, so that the bound covers everything in it.
+                epochs=node.storage.epochs.reserved,
                 files=files,
                 feature_level=node.view.metadata.level,
                 users=written.users,

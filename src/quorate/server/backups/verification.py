@@ -27,7 +27,7 @@ _KEYS_LISTED_MAX: Final = 20
 
 
 def _noted_trace(backup: Backup) -> Callable[[bytes], int]:
-    """Bucket → `ANY` if its records may lack traces, else 0. A raise of the level notes such buckets with `ANY`."""
+    """Return a function that gives `ANY` for a bucket whose records may lack transaction traces, and 0 for others."""
     notes = [part.noted_traces() for part in backup.readable.values()]
     generations = backup.newest.cluster().bucket_epochs
     all_before = max(one.all_before for one in notes)
@@ -36,7 +36,7 @@ def _noted_trace(backup: Backup) -> Callable[[bytes], int]:
 
 
 def read_records(backup: Backup, on_partition: Callable[[int], None] = lambda partition: None) -> None:
-    """Read all records, and note in `backup` what they are and what is unreadable. Raises `StorageError`."""
+    """Read all records, and store their statistics and unreadable ranges in `backup`. Raises `StorageError`."""
     for node in list(backup.readable):
         try:
             Snapshot(backup.store_of(node), damaged=True).close()

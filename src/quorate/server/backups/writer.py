@@ -1,14 +1,10 @@
-"""Writing a node's part of a backup: a copy of its store, of which files that an earlier backup has are shared.
+"""Writes a node's part of a backup: a copy of its store that shares unchanged files with the previous backup.
 
-RocksDB never changes a table once it is written, so a later backup has most files in common with the one before. A file
-is shared (by a hard link) if the node's latest part lists one of the same name, size and checksum. The name alone would
-not do: a store that was created anew, or set back to a snapshot, uses names again.
+RocksDB never changes a table file, so successive backups have most files in common. A file is shared through a hard
+link if the node's latest part has one with the same name, size and checksum. The name alone is not enough, because a
+recreated or rolled-back store reuses names.
 
-The work runs in a thread of its own with a low priority and a limited rate, and reads and writes in pieces, so that
-requests hardly notice it. It stops before the disk is too full for the node itself.
-
-Rejected: RocksDB's own backup engine, which the binding does not offer, and which cannot copy several nodes into one
-folder.
+The work runs in a low-priority thread at a limited rate, and stops before the disk is too full for the node.
 """
 
 from __future__ import annotations
@@ -52,18 +48,18 @@ class BackupFailed(QuorateError):
 
 
 class Progress:
-    """Of one part. Written by its thread, read by the loop."""
+    """The progress of one part. The backup thread writes it, and the event loop reads it."""
 
     def __init__(self) -> None:
         self.total_bytes = 0
         self.done_bytes = 0
         self.copied_bytes = 0
-        """Of those, what no earlier backup had."""
+        """The bytes that had to be copied, because no earlier backup had them."""
         self.cancelled = threading.Event()
 
 
 class PartWriter:
-    """Writes the part of one node into `folder`. `describe(files)` makes the list that completes it."""
+    """Writes the part of one node into `folder`. `describe(files)` builds the `part.json` that completes it."""
 
     def __init__(
         self,
@@ -83,12 +79,12 @@ class PartWriter:
         self._describe = describe
         self._progress = progress
         self._due_s = 0.0
-        """When the next piece may be read."""
+        """The monotonic time at which the rate limit allows the next piece."""
 
     def write(self, copy_store: Callable[[Path], None], copy: Path) -> None:
-        """Have `copy_store` make a copy of the store at `copy`, and take it into the folder. In any thread.
+        """Have `copy_store` copy the store to `copy`, and move that copy into the backup folder. Blocks.
 
-        Raises `BackupFailed`; then nothing of the part is left.
+        Raises `BackupFailed`, after removing the unfinished part.
         """
         lower_thread_priority(NICENESS)
         try:
@@ -102,7 +98,7 @@ class PartWriter:
                 self._take_in(copy)
             except BaseException:
                 shutil.rmtree(self._part, ignore_errors=True)
-                with contextlib.suppress(OSError):  # There are parts of other nodes.
+                with contextlib.suppress(OSError):  # The backup's folder stays if it has parts of other nodes.
                     self._part.parent.rmdir()
                 raise
         except OSError as error:
@@ -111,8 +107,10 @@ class PartWriter:
             shutil.rmtree(copy, ignore_errors=True)
 
     def _check_folder(self) -> None:
-        """A folder belongs to one cluster, and ids ascend in it. Otherwise `prune` could remove the wrong backups: the
-        last ones of a cluster that was lost, for example, once its successor makes backups."""
+        """Refuse a folder that has another cluster's backups, or a later backup.
+
+        Otherwise `prune` could remove the wrong backups, such as the last ones of a lost cluster.
+        """
         if (self._part / PART_NAME).exists():
             raise BackupFailed(f"{self._part} exists already. Start another backup")
         for backup_id in reversed(backup_ids(self._folder)):
@@ -126,13 +124,16 @@ class PartWriter:
                 return
 
     def _claim_folder(self) -> None:
-        """Two clusters may begin their first backup here at the same time, when neither sees parts of the other. The
-        first to rename its claim has the folder, as a directory cannot replace one that is not empty."""
+        """Mark the folder as belonging to this cluster, or fail if another cluster has done so first.
+
+        The mark is a renamed directory, which cannot replace an existing one. So only one of two clusters can win a
+        race.
+        """
         claim = self._folder / CLUSTER_NAME
         own = self._folder / f".{self._cluster_id}.{folder_of(self._node)}"
         if not claim.exists():
             (own / self._cluster_id).mkdir(parents=True, exist_ok=True)
-            with contextlib.suppress(OSError):  # Another node was faster.
+            with contextlib.suppress(OSError):  # Another node has marked the folder first.
                 own.rename(claim)
             shutil.rmtree(own, ignore_errors=True)
         if not (claim / self._cluster_id).exists():
@@ -140,7 +141,7 @@ class PartWriter:
             raise BackupFailed(f"{self._folder} is for backups of another cluster, {owners}. Choose another folder")
 
     def _remove_unfinished(self) -> None:
-        """What is left of this node's earlier attempts."""
+        """Remove this node's unfinished parts, which interrupted backups have left behind."""
         for backup_id in backup_ids(self._folder):
             part = self._folder / backup_id / folder_of(self._node)
             if part.exists() and not (part / PART_NAME).exists():
@@ -158,10 +159,11 @@ class PartWriter:
         sync_directory(self._folder)
 
     def _earlier_files(self) -> dict[str, tuple[StoredFile, Path]]:
-        """Those of this node's latest part, by name."""
+        """Return the files of this node's latest complete part with their paths, by name."""
         for backup_id in reversed(backup_ids(self._folder)):
             directory = self._folder / backup_id / folder_of(self._node)
-            with contextlib.suppress(StartupError):  # A damaged list: one more is worth a look.
+            # If this part's list of files is damaged, try the backup before it.
+            with contextlib.suppress(StartupError):
                 part = read_part(directory)
                 if part is not None:
                     return {file.name: (file, directory / STORE_NAME / file.name) for file in part.files}
@@ -200,7 +202,7 @@ class PartWriter:
         return StoredFile(source.name, size, digest.hexdigest())
 
     def _check_room(self, size: int) -> None:
-        """The folder may be on the node's own disk, and a node with a full disk refuses writes."""
+        """Fail if a file of `size` bytes would nearly fill the disk, which may be the node's own."""
         usage = shutil.disk_usage(self._part)
         if usage.free - size < usage.total * BACKUP_FREE_FRACTION_MIN:
             raise BackupFailed(
@@ -217,7 +219,7 @@ class PartWriter:
 
 
 def _linked(earlier: Path, target: Path, size: int) -> bool:
-    """Share the file of an earlier backup; false if it is not there, or the file system has no hard links."""
+    """Hard-link a file of an earlier backup. Return False if it is missing, or the file system has no hard links."""
     try:
         if earlier.stat().st_size != size:
             return False

@@ -2,8 +2,6 @@
 
 They write only one temporary file, to measure the disk, and never join a cluster. They call the same functions that
 would refuse a start.
-
-Rejected: starting the node and stopping it again, because other members would already rely on it.
 """
 
 from __future__ import annotations
@@ -33,19 +31,19 @@ from quorate.server.settings.own_addresses import settle_addresses
 
 
 class _Prospect(NamedTuple):
-    """What a start would make of the configuration."""
+    """The addresses and cluster that a node would use if it were started with the configuration."""
 
     text: str
     listen: dict[str, str]
-    """`client`, `http`, `peer` → host:port; empty if the node runs."""
+    """The host:port to listen on for `client`, `http` and `peer`. Empty if the node is already running."""
     told: dict[str, str]
-    """The same, as others reach the node."""
+    """The host:port that the node advertises for `client`, `http` and `peer`."""
     cluster_id: str
-    """Empty: that of the member that it joins."""
+    """The id of the node's cluster, or empty if the node will take it from the member that it joins."""
     others: list[str]
-    """Peer addresses of the nodes that it looks for."""
+    """The peer addresses of the other nodes that this node would contact."""
     may_be_first: bool = False
-    """They may start later."""
+    """True if the other nodes need not be running yet, because all of them are founding a cluster together."""
 
 
 def examine(configuration: NodeConfiguration) -> Iterator[Finding]:
@@ -80,7 +78,7 @@ def examine(configuration: NodeConfiguration) -> Iterator[Finding]:
 
 
 def _first_worker(configuration: NodeConfiguration) -> tuple[NodeConfiguration, int]:
-    """The configuration of the only node, or of the first worker of several, and how many there are."""
+    """Return the configuration of the host's first or only node, and the number of its workers."""
     path = Path(configuration.data)
     host = read_host_file(path)
     workers = host.workers if host is not None else configuration.workers or 1
@@ -91,7 +89,7 @@ def _first_worker(configuration: NodeConfiguration) -> tuple[NodeConfiguration, 
 
 
 def _prospect(configuration: NodeConfiguration) -> _Prospect:
-    """Raises `StartupError`, as a start would."""
+    """Work out what a start with `configuration` would do. Raises `StartupError` if that start would be refused."""
     refuse_newer(Path(configuration.data))
     directory, holder = DataDirectory.look(Path(configuration.data))
     refuse_retired(directory.path)
@@ -137,7 +135,7 @@ def _check_certificate(configuration: NodeConfiguration, told: dict[str, str]) -
 
 
 def _check_ports(listen: dict[str, str], workers: int) -> Finding:
-    """Of all workers: each has the ports after those of the one before it."""
+    """Check that the ports of all workers are free. Each worker has the ports after those of the previous one."""
     for what, address in listen.items():
         host, port = split_address(address)
         for index in range(workers):

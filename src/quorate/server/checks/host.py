@@ -1,4 +1,4 @@
-"""Does this machine suit a node: its disk, its memory, its limits, and the software that is installed?"""
+"""Checks whether this machine suits a node: its disk, memory, limits and installed software."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _VOLATILE: Final = {"tmpfs", "ramfs", "overlay"}
 
 
 class Finding(NamedTuple):
-    """One line of the report."""
+    """The result of one check, which is one line of the report."""
 
     check: str
     state: State
@@ -42,7 +42,7 @@ class Finding(NamedTuple):
 
 
 def check_disk(path: Path) -> Finding:
-    """`path` need not exist yet. One temporary file is written there, or in the folder that would hold it."""
+    """Check the free space and sync latency of the disk for `path`, which need not exist. Writes one temporary file."""
     folder = next(place for place in (path, *path.absolute().parents) if place.exists())
     try:
         disk = os.statvfs(folder)
@@ -64,7 +64,7 @@ def check_disk(path: Path) -> Finding:
 
 
 def check_memory(cache_bytes_max: int, workers: int) -> Finding:
-    """Caches and all else of the node, or of all its workers, fit into the machine or its control group."""
+    """Check that the node, or all its workers, fit into the memory of the machine or its control group."""
     memory = memory_bytes()
     needed = workers * (sum(cache_bytes(cache_bytes_max, memory)) + NODE_BYTES)
     text = f"{memory // MIB:,} MiB; the node uses up to {needed // MIB:,} MiB"
@@ -74,7 +74,7 @@ def check_memory(cache_bytes_max: int, workers: int) -> Finding:
 
 
 def check_open_files() -> Finding:
-    """By the limits of this process, which a service may not share."""
+    """Check this process's limit of open files. A node that runs as a service may have another limit."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     allowed = allow_open_files(FILES_WANTED)  # The kernel may allow fewer than the hard limit.
     if allowed >= FILES_WANTED:
@@ -84,7 +84,7 @@ def check_open_files() -> Finding:
 
 
 def check_software() -> Finding:
-    """What runs here, and whether it is the fast build."""
+    """Report the installed versions, and whether the compiled build is in use."""
     text = f"Quorate {__version__} ({BUILD}), Python {platform.python_version()}, rocksdict {version('rocksdict')}"
     if COMPILED:
         return Finding("software", "ok", text)

@@ -1,7 +1,6 @@
-"""Do names resolve, do the other nodes respond, and do the clocks agree?
+"""Checks that names resolve, that the other nodes respond, and that their clocks agree with this machine's.
 
-Invariant: the answer takes seconds, whatever is broken. Names are resolved by threads that the process does not wait
-for when it ends, and connections are made to the addresses that were found.
+The checks take only seconds, whatever is broken: names are resolved in threads that the process does not wait for.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from quorate.server.settings.addresses import is_loopback
 
 RESOLVE_S_MAX: Final = 5.0
 PEERS_MAX: Final = 64
-"""Other nodes that are asked, at the same time."""
+"""The most other nodes that are checked. They are contacted concurrently."""
 NAMED_MAX: Final = 3
 OFFSET_MS_WANTED: Final = 1_000
 
@@ -39,11 +38,11 @@ class Peer(NamedTuple):
     """Why the node did not respond."""
     cluster_id: str = ""
     offset_ms: float = 0
-    """By how much its clock is ahead of ours."""
+    """How far that node's clock is ahead of this machine's."""
 
 
 def resolve(addresses: Collection[str]) -> dict[str, str]:
-    """host:port → the same with a numeric host; names that cannot be resolved are left out."""
+    """Map each host:port in `addresses` to one with an IP address. Names that cannot be resolved are left out."""
     found: dict[str, str] = {}
 
     def look_up(address: str) -> None:
@@ -63,9 +62,9 @@ def resolve(addresses: Collection[str]) -> dict[str, str]:
 def check_names(
     listen: Mapping[str, str], told: Mapping[str, str], others: Sequence[str], found: Mapping[str, str]
 ) -> Finding:
-    """`listen`, `told`: the new node's listening and advertised host:port for `client`, `http` and `peer`.
+    """Check that the node's own addresses and those of the other nodes resolve.
 
-    `found`: the result of `resolve` for all of them.
+    `listen` and `told` have the listening and advertised address of each port. `found` is the result of `resolve`.
     """
     every = [*listen.values(), *told.values(), *others]
     unknown = sorted({split_address(address)[0] for address in every if address not in found})
@@ -95,7 +94,10 @@ def ask_peers(others: Sequence[str], found: Mapping[str, str], tls: PeerTls) -> 
 
 
 def check_peers(peers: Sequence[Peer], cluster_id: str, may_be_new: bool = False) -> Finding:
-    """They respond, and belong to the cluster `cluster_id` (empty: to one cluster). `may_be_new`: they need not run."""
+    """Check that `peers` respond, and all belong to `cluster_id`, or to any one cluster if that is empty.
+
+    With `may_be_new`, they need not be running yet.
+    """
     members = [peer for peer in peers if peer.cluster_id]
     strangers = [peer for peer in members if peer.cluster_id != (cluster_id or members[0].cluster_id)]
     if strangers:
@@ -110,7 +112,7 @@ def check_peers(peers: Sequence[Peer], cluster_id: str, may_be_new: bool = False
 
 
 def check_clock(peers: Sequence[Peer], skew_max_ms: int) -> Finding:
-    """It agrees with those of the nodes that responded, and something keeps it right."""
+    """Check that this machine's clock agrees with those of `peers`, and that a time service keeps it synchronised."""
     offsets = [(peer.offset_ms, peer.address) for peer in peers if not peer.fault]
     now = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime())
     remedy = "Run chrony or systemd-timesyncd on all hosts"
@@ -141,6 +143,6 @@ async def _ask(address: str, numeric: str, tls: PeerTls) -> Peer:
 
 
 def _listed(names: Sequence[str]) -> str:
-    """The first of them, and how many more there are."""
+    """Format the first few of `names`, followed by the number of the others."""
     more = len(names) - NAMED_MAX
     return ", ".join(names[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")

@@ -45,7 +45,7 @@ _decode = msgspec.msgpack.Decoder(RingValue).decode
 
 
 class OwnAddresses(msgspec.Struct, frozen=True):
-    """Where a node is reached (host:port)."""
+    """The addresses (host:port) at which clients and other nodes reach a node."""
 
     client: str
     http: str
@@ -53,29 +53,30 @@ class OwnAddresses(msgspec.Struct, frozen=True):
 
 
 class ClusterFile(msgspec.Struct, frozen=True):
-    """What a node has to know about its cluster before it has talked to anyone."""
+    """Everything that a node must know about its cluster before it contacts other nodes."""
 
     secret: str
     """The secret that new nodes need to ask to join: hexadecimal digits, or the configured text."""
     password: str
-    """What clients authenticate with; empty: they need not."""
+    """The password of the user `default`, or empty if clients need none."""
     engine: EngineName
     ring: Ring
-    """Version 1, or the newest that the node knew which wrote the file."""
+    """The newest ring that the writer of this file knew, or version 1 in a new cluster."""
     grace_s: int = GRACE_DEFAULT_MS // 1000
-    """The horizon for everything that could revive deleted data. It is permanent, and the same on all nodes."""
+    """How long tombstones are kept, in seconds. It never changes, and is the same on all nodes."""
     decided: str = ""
-    """`ring` as it was decided, a msgpack `RingValue` in hexadecimal digits; empty if it is that of a new cluster."""
+    """The exact bytes of `ring` as consensus decided it (a msgpack `RingValue` in hexadecimal). Empty in a new
+    cluster."""
     addresses: OwnAddresses | None = None
     """In a node's own copy: its last addresses, if they differ from those in `ring`."""
     copy_of: str = ""
     """The id of the cluster that this one was copied from (see `detaching`)."""
     new: bool = False
-    """No node has served by this file yet."""
+    """True until any node has served clients with this file."""
     membership_key: str = ""
-    """See `node.membership.secrets`."""
+    """The key with which members authenticate each other. Unlike `secret`, it is not given to waiting nodes."""
     feature_level: int = FIRST_LEVEL
-    """That of `ring`. It is the file's format, so older programs refuse the file."""
+    """The feature level of `ring`. Programs that do not support it refuse the file."""
     conflicts: Conflicts | msgspec.UnsetType = msgspec.UNSET
     """The default kind of bucket in the ring of a new cluster. Later rings carry it in `decided`."""
 
@@ -85,11 +86,11 @@ class ClusterFile(msgspec.Struct, frozen=True):
 
     @property
     def has_format_1(self) -> bool:
-        """True if the first release wrote the file. Only `stored_cluster_file` returns such a one."""
+        """True if the first release wrote this file. `read_cluster_file` migrates such a file, so it is rarely seen."""
         return not self.membership_key
 
     def founding(self) -> RingValue:
-        """The ring that a node begins with, for consensus. Raises `StartupError` if it cannot be made."""
+        """Return the ring that a node starts with, in its consensus form. Raises `StartupError` if it is invalid."""
         try:
             if self.decided:
                 value = self.decided_ring()
@@ -100,7 +101,7 @@ class ClusterFile(msgspec.Struct, frozen=True):
             raise StartupError(f"the cluster file's ring cannot be used: {error}") from None
 
     def decided_ring(self) -> RingValue:
-        """`decided`, without a check of its content. Raises `ValueError`."""
+        """Decode `decided`, without validating the ring in it. Raises `ValueError`."""
         return _decode(bytes.fromhex(self.decided))
 
     def first_metadata(self) -> ClusterMetadata:
@@ -121,7 +122,7 @@ class ClusterFile(msgspec.Struct, frozen=True):
         )
 
     def renewed(self, value: RingValue) -> ClusterFile:
-        """The file of a node that serves by `value`; raises `PeerError` if `value` is no ring."""
+        """Return this file updated to the ring `value`. Raises `PeerError` if `value` is not a valid ring."""
         if value == self.founding():
             return msgspec.structs.replace(self, new=False)
         joined = joined_cluster(self.password, self.engine, value, self.grace_s)
@@ -129,7 +130,8 @@ class ClusterFile(msgspec.Struct, frozen=True):
 
 
 def joined_cluster(password: str, engine: EngineName, value: RingValue, grace_s: int) -> ClusterFile:
-    """The file of a node that `value` has made a member; raises `PeerError` if `value` is no ring."""
+    """Return the cluster file of a node that has joined with the ring `value`. Raises `PeerError` if that is
+    invalid."""
     metadata = of_value(value)
     ring, secret = metadata.ring, newest(metadata.secrets)
     if secret is None:
@@ -156,9 +158,9 @@ def found_cluster(
     grace_s: int = 0,
     conflicts: Conflicts | Literal[""] = "",
 ) -> ClusterFile:
-    """A new cluster of `members`. What is 0 or empty is the default, and of the secret a fresh one.
+    """Return the file of a new cluster of `members`. Arguments that are 0 or empty get defaults, or a random secret.
 
-    Raises `StartupError` if these members cannot be a cluster.
+    Raises `StartupError` if these members cannot form a cluster.
     """
     try:
         ring = create_ring(cluster_id, members, partitions or PARTITIONS_DEFAULT, copies_for(hosts_of(members)))
@@ -178,7 +180,7 @@ def found_cluster(
 
 
 def write_cluster_file(path: Path, cluster: ClusterFile) -> None:
-    """Raises `StartupError` if it cannot be written; the old file, if any, is then untouched."""
+    """Replace the cluster file at `path` atomically. Raises `StartupError`, and then leaves the old file intact."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         write_document(path, cluster, cluster.feature_level)
@@ -187,10 +189,7 @@ def write_cluster_file(path: Path, cluster: ClusterFile) -> None:
 
 
 def mark_served(path: Path) -> None:
-    """The members of the cluster file at `path` serve: it is not `new` any more.
-
-    If that cannot be written, the next start tries again.
-    """
+    """Clear the `new` flag of the cluster file at `path`. If the write fails, the next start tries again."""
     with contextlib.suppress(StartupError):
         cluster = read_cluster_file(path)
         if cluster is not None and cluster.new:
@@ -198,7 +197,7 @@ def mark_served(path: Path) -> None:
 
 
 def keep_secret(path: Path, newer: ClusterFile) -> None:
-    """Have the cluster file at `path` go with the secrets of a `newer` one. Raises `StartupError`."""
+    """Copy the secrets of the `newer` file into the cluster file at `path`. Raises `StartupError`."""
     cluster = read_cluster_file(path)
     if cluster is not None and cluster.membership_key != newer.membership_key:
         changes = {"secret": newer.secret, "membership_key": newer.membership_key}
@@ -218,7 +217,7 @@ def read_cluster_file(path: Path, secret: str = "") -> ClusterFile | None:
     cluster = stored_cluster_file(path)
     if cluster is None:
         return None
-    # A copy made by hand may have lost its mode; the secrets in it have not become public by that.
+    # A file that was copied by hand may be readable by others, so make it private again.
     if path.stat().st_mode & 0o077 and os.access(path, os.W_OK):
         path.chmod(_PRIVATE)
     return cluster if cluster.feature_level >= FEATURE_LEVEL_MIN else _migrated(path, cluster, secret)

@@ -22,7 +22,8 @@ log = logging.getLogger("quorate.server")
 
 
 def credentials_of(secrets: Sequence[ClusterSecret]) -> Credentials:
-    """What a member proves to others. Raises `StartupError` if there is nothing."""
+    """Return the credentials with which a member authenticates to others. Raises `StartupError` if `secrets` is
+    empty."""
     if not secrets:
         raise StartupError("the ring has no secrets: start with --cluster FILE, the cluster.json of another member")
     return Credentials(
@@ -31,8 +32,10 @@ def credentials_of(secrets: Sequence[ClusterSecret]) -> Credentials:
 
 
 class SecretsInUse:
-    """Follows the ring of a running node. `configured`: the secret in its configuration, or an empty text; `data`: its
-    data directory."""
+    """Keeps a running node's secrets in step with its ring.
+
+    `configured` is the secret in the node's configuration, or empty. `data` is its data directory.
+    """
 
     def __init__(self, configured: str, data: str, use: Callable[[Credentials], None]) -> None:
         self._configured = configured

@@ -58,7 +58,8 @@ def detach(path: Path, name: str, peers: Mapping[str, str]) -> Identity:
             _convert_store(directory.store_path, cluster_id, peers)
         if cluster.cluster_id != cluster_id:
             write_cluster_file(directory.cluster_path, _converted(cluster, origin, cluster_id, peers))
-        level = max(identity.feature_level, FEATURE_LEVEL_MIN)  # This ends a migration.
+        # Record at least the oldest supported level, which completes the migration of an older directory.
+        level = max(identity.feature_level, FEATURE_LEVEL_MIN)
         identity = replace(identity, cluster_id=cluster_id, feature_level=level)
         directory.reassign(identity)
         return identity
@@ -67,7 +68,7 @@ def detach(path: Path, name: str, peers: Mapping[str, str]) -> Identity:
 
 
 def _upgrade(directory: DataDirectory) -> None:
-    """The originals of a copy may still run an earlier release."""
+    """Migrate the copy if it has an old format, because its original may still run an earlier release."""
     upgrade_directory(NodeConfiguration(data=str(directory.path)), directory, ask_peers=False)
 
 
@@ -86,7 +87,8 @@ def _convert_store(path: Path, cluster_id: str, peers: Mapping[str, str]) -> Non
             return
         ring = migrated_ring(msgspec.msgpack.decode(raw, type=LedgerState).ring)
         if ring.cluster_id != cluster_id:
-            # The copies may be of different moments, and so hold different rings: none votes before it has asked all.
+            # The copies may be from different moments and have different rings. So each must ask all others before it
+            # votes.
             state = LedgerState(of_another_cluster(ring, cluster_id, peers), Memory.LOST)
             document = sealed(msgspec.msgpack.encode(state))
             engine.write([(Space.META, LEDGER_KEY, document), (Space.META, INCARNATIONS_KEY, None)])

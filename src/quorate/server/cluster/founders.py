@@ -35,9 +35,9 @@ from quorate.node.membership.messages import Candidacy
 class _Present(NamedTuple):
     candidacy: Candidacy
     since_s: float
-    """When its first answer had come; it has answered every question since."""
+    """When the node's first answer arrived. It has answered every request since then."""
     asked_s: float
-    """When the question was sent that it answered last."""
+    """When this node sent the request that the other node answered most recently."""
 
 
 class Founders:
@@ -54,12 +54,14 @@ class Founders:
             self._told_first_s = now_s
 
     def believes(self, asked_s: float) -> bool:
-        """May this node become a member by the answer to a question that it has sent at `asked_s`?"""
+        """True if this node may become a member through the reply to a request that it sent at `asked_s`."""
         return asked_s > self._told_first_s
 
     def on_answer(self, address: str, candidacy: Candidacy, asked_s: float, now_s: float) -> str:
-        """The node at `address` was asked at `asked_s`, and is a candidate. Returns why no cluster can be founded with
-        it; empty if one can."""
+        """Record that the node at `address` has answered as a candidate to the request sent at `asked_s`.
+
+        Return why no cluster can be founded with that node, or an empty string if one can.
+        """
         fault = self._fault(address, candidacy)
         if fault:
             self.on_silence(address)
@@ -70,22 +72,22 @@ class Founders:
         return ""
 
     def on_silence(self, address: str) -> None:
-        """The node at `address` did not answer, or is no candidate."""
+        """Record that the node at `address` did not answer, or is not a candidate."""
         self._present.pop(address, None)
 
     @property
     def missing(self) -> list[str]:
-        """Addresses of the others that are no candidates with this list, as far as this node knows."""
+        """Return the addresses on the list that have not answered as candidates with the same list."""
         others = [address for address in self._own.peers if address != self._own.peer_address]
         return [address for address in others if address not in self._present]
 
     @property
     def is_first(self) -> bool:
-        """Is it this node that founds the cluster?"""
+        """True if this node has the lowest address on the list, and so is the one that founds the cluster."""
         return self._own.peer_address == self._own.peers[0]
 
     def agreed(self) -> list[Candidacy]:
-        """The members of the cluster that this node is to found now; empty: not now."""
+        """Return the members of the cluster that this node should found now, or an empty list if it must wait."""
         if self.missing or not self.is_first:
             return []
         present = self._present.values()

@@ -52,27 +52,27 @@ LISTEN_DEFAULT = {"client": "127.0.0.1:7401", "http": "127.0.0.1:7501", "peer": 
 
 
 class Became(NamedTuple):
-    """What a node in a new directory has become (see `joining`)."""
+    """The membership that a node with a new directory has received by joining or founding a cluster."""
 
     identity: Identity
     cluster: ClusterFile
     newborn: bool = True
-    """False: it is a member whose disk was lost."""
+    """False if the node is an existing member that has lost its disk."""
 
 
 class Standing(msgspec.Struct, frozen=True):
-    """Everything that is settled about a node before it opens its store."""
+    """The identity, cluster and addresses of a node, which are all determined before it opens its store."""
 
     identity: Identity
     cluster: ClusterFile
-    """The ring that it began with and the cluster's secrets, with the configuration's password on top."""
+    """The cluster file that the node starts with, with the configured password applied."""
     own: Member
     """This node, with its configured addresses and the ring's labels."""
     listen: dict[str, str]
-    """`client`, `http`, `peer` → host:port to listen on."""
+    """The host:port to listen on for `client`, `http` and `peer`."""
     warnings: list[str]
     founding: ClusterFile
-    """The cluster file as it is to be kept in the data directory."""
+    """The cluster file to store in the data directory."""
     is_new: bool
     newborn: bool
     """True if the node founded or joined its cluster in this start, so that no other node has relied on it yet.
@@ -82,7 +82,8 @@ class Standing(msgspec.Struct, frozen=True):
 
     @property
     def new_cluster(self) -> bool:
-        """Has nothing been lost if the store is empty? Always so with an engine that keeps nothing over a restart."""
+        """True if an empty store means that no data was lost: the cluster is new, or its engine keeps nothing
+        anyway."""
         return self.founding.new or self.identity.engine == "memory"
 
 
@@ -102,7 +103,7 @@ def identify(configuration: NodeConfiguration, directory: DataDirectory, joined:
         identity, founding, made = joined
     else:
         identity, founding, made = _found(configuration, directory, given)
-    # Kept in the data directory as well: a start without it, and nodes that join by that file, go by the present one.
+    # Store the configured password in the cluster file too, for later starts without it and for nodes that join.
     founding = cluster = msgspec.structs.replace(founding, password=configuration.password or founding.password)
     member = founding.ring.member(identity.number)
     own = _reached(configuration, member, _remembered(founding, member))
@@ -135,9 +136,9 @@ def refuse_retired(path: Path) -> None:
 
 
 def establish(standing: Standing, directory: DataDirectory) -> None:
-    """Write down what was settled: the node is born with this, so it comes after all else that may refuse.
+    """Write the cluster file and identity to the data directory. Call it after every check that could refuse the start.
 
-    The identity is written last: until then the directory counts as new. Raises `StartupError`.
+    The identity is written last, and the directory counts as new until then. Raises `StartupError`.
     """
     if read_cluster_file(directory.cluster_path) != standing.founding:
         write_cluster_file(directory.cluster_path, standing.founding)
@@ -146,7 +147,7 @@ def establish(standing: Standing, directory: DataDirectory) -> None:
 
 
 def given_cluster(configuration: NodeConfiguration) -> ClusterFile | None:
-    """The cluster file that the configuration names, if it names one; raises `StartupError` if it is not there."""
+    """Read the cluster file that the configuration names, if any. Raises `StartupError` if that file is missing."""
     if not configuration.cluster:
         return None
     cluster = read_cluster_file(Path(configuration.cluster), configuration.secret)
@@ -158,7 +159,7 @@ def given_cluster(configuration: NodeConfiguration) -> ClusterFile | None:
 
 
 def holds_nothing(path: Path) -> StartupError:
-    """The message that refuses an empty data directory without an option that explains it."""
+    """Return the error for an empty data directory that was started without an option that explains it."""
     return StartupError(
         f"{path} holds no node. If it should, check that its volume is mounted. Otherwise add --new-cluster to start a "
         "new cluster, or --join HOST:PORT to join a running one. A member that has lost its disk joins as well, under "
@@ -202,8 +203,7 @@ def _resume(
             f"{cluster.cluster_id}; a node never changes its cluster: give another --data directory"
         )
     if given is not None and kept is not None and kept.cluster_id == given.cluster_id:
-        # The given file may be another one: that of the cluster's founders, or from before this node has
-        # moved.
+        # The file of --cluster may be older than the node's own copy, so compare their rings.
         is_newer = given.founding().position > kept.founding().position
         cluster = msgspec.structs.replace(
             given if is_newer or not kept.decided else kept,
@@ -224,7 +224,7 @@ def _resume(
 def _found(
     configuration: NodeConfiguration, directory: DataDirectory, given: ClusterFile | None
 ) -> tuple[Identity, ClusterFile, bool]:
-    """What a new directory becomes, and whether its cluster is made by that."""
+    """Determine the identity for a new directory, and whether it founds a new cluster."""
     nodes = sorted(found.parent.name for found in directory.path.glob("*/identity.json"))
     if nodes:
         raise StartupError(
@@ -255,7 +255,7 @@ def _found(
                 f"one of: {known}"
             )
     else:
-        # The file's last addresses are those of the node that wrote it.
+        # Drop the file's last addresses, because they belong to the node that wrote it.
         cluster, name = msgspec.structs.replace(given, addresses=None), configuration.name
         if not name:
             known = ", ".join(member.name for member in given.ring.members)
@@ -270,9 +270,9 @@ def _found(
 
 
 def addresses_of_new(configuration: NodeConfiguration, password: str) -> tuple[dict[str, str], dict[str, str]]:
-    """The listening and advertised addresses of a node that is in no ring yet. Raises `StartupError`.
+    """Return the listening and advertised addresses of a node that is in no ring yet. Raises `StartupError`.
 
-    `password`: the one for its clients. Its cluster always has a secret.
+    `password` is the password for its clients, without which it may only listen on loopback.
     """
     listen = {what: getattr(configuration, f"{what}_listen") or text for what, text in LISTEN_DEFAULT.items()}
     if not configuration.http_listen:
@@ -291,8 +291,10 @@ def http_default(client_listen: str) -> str:
 
 
 def make_cluster(configuration: NodeConfiguration, nodes: Sequence[tuple[str, Mapping[str, str]]]) -> ClusterFile:
-    """A new cluster as `configuration` wants it; `nodes`: name, and where others reach its `client`, `http` and `peer`
-    port. Raises `StartupError`."""
+    """Return the file of a new cluster with the settings of `configuration`. Raises `StartupError`.
+
+    `nodes` has each member's name, and its advertised `client`, `http` and `peer` address.
+    """
     members = [
         Member(
             number=number,

@@ -64,16 +64,17 @@ log = logging.getLogger("quorate.server")
 
 
 class Application(NamedTuple):
-    """What a node that wants to be a member brings along."""
+    """Everything that a candidate needs to ask for membership."""
 
     candidacy: Candidacy
-    """If it has `peers`, the node founds a cluster with them, unless one of them is a member of one."""
+    """The request that the node sends. If it has `peers`, the node founds a cluster with them, unless one is a
+    member."""
     addresses: list[str]
-    """Peer addresses of the nodes that it turns to first."""
+    """The peer addresses of the nodes to contact first."""
     listen: str
-    """Where it answers the other founders."""
+    """The address on which the node answers the other founders."""
     cluster_id: str
-    """Empty if it takes whatever cluster they belong to."""
+    """The id of the cluster to join, or empty to accept the cluster of the contacted nodes."""
     secret: str
     password: str
     engine: EngineName
@@ -84,7 +85,8 @@ class Application(NamedTuple):
 
 
 def wait_to_be_joined(configuration: NodeConfiguration, directory: DataDirectory, attached: bool) -> Became | None:
-    """The membership of the node in this new directory; None if it was stopped first. Raises `StartupError`."""
+    """Wait until the node in this new directory is a member. Return None if it is stopped first. Raises
+    `StartupError`."""
     application = prepare(configuration, directory)
     candidacy = application.candidacy
     log_format = configuration.log_format
@@ -151,7 +153,7 @@ def check_membership(
 async def _clusters_at(
     addresses: list[str], node_id: str, secrets: tuple[bytes, ...], tls: PeerTls
 ) -> dict[str, tuple[str, bool]]:
-    """Address → what `cluster_at` finds there, of the first `CANDIDACY_MEMBERS_MAX` where a member answers."""
+    """Ask the first `CANDIDACY_MEMBERS_MAX` addresses for their cluster, and return the answers by address."""
     asked = addresses[:CANDIDACY_MEMBERS_MAX]
     answers = await asyncio.gather(
         *(cluster_at(address, node_id, secrets, SystemRng(), tls) for address in asked), return_exceptions=True
@@ -225,23 +227,23 @@ class Waiting:
         self._cluster_id = application.cluster_id
         self._rng = SystemRng()
         self.doing = ""
-        """What it waits for: "This node is …"."""
+        """What the node is waiting for, as the end of the sentence "This node is …"."""
         self._answered = False
         self._all_asked = False
         self._announced = False
         self._returns = False
-        """Is it a member whose disk was lost? No operator has to accept it."""
+        """True if the node is a member that has lost its disk, which needs no operator's approval."""
         self._all_there = False
-        """All other founders have answered once."""
+        """True once every other founder has answered at least once."""
         self._over = False
         self._wake = asyncio.Event()
-        """The next round need not wait: the wait is over, or there are members to ask that were not known before."""
+        """Set to start the next round early: when the node has become a member, or has learned of more members."""
         self._failure = ""
         self._newest: RingValue | None = None
         self._members: list[Member] = []
         self._founders = Founders(application.candidacy) if application.candidacy.peers else None
         self._missing: list[str] | None = []
-        """Founders that the log has named last as missing; None if it has named something else since."""
+        """The missing founders that were logged last, or None if another state has been logged since."""
         self._other_secret: dict[str, bool] = {}
         """Addresses that have refused this node for its cluster secret."""
         self._joined: Became | None = None
@@ -252,9 +254,9 @@ class Waiting:
         self._said: set[tuple[str, str]] = set()
 
     async def run(self, stopping: asyncio.Event) -> Became | None:
-        """Ask until the node is a member; None if `stopping` is set before. Raises `StartupError` if it never can be.
+        """Send candidacies until the node is a member. Return None if `stopping` is set first.
 
-        Nodes that found a cluster listen as well: each has to answer all others.
+        Raises `StartupError` if the node can never join. A founder also listens, because each must answer all others.
         """
         application = self._application
         self._report(f"looking for a cluster at {', '.join(application.addresses)}")
@@ -294,7 +296,8 @@ class Waiting:
     def _next_addresses(self) -> list[str]:
         """The addresses for this round: the configured ones and all members, or in a large cluster the next few."""
         known = [*self._application.addresses, *(member.peer_address for member in self._members)]
-        own = self._application.candidacy.peer_address  # That of its former self as well, if its disk was lost.
+        # Skip the node's own address, which is in the ring if it is a member that has lost its disk.
+        own = self._application.candidacy.peer_address
         known = [address for address in dict.fromkeys(known) if address != own]
         count = len(known)
         chosen = [known[(self._asked_up_to + i) % count] for i in range(min(count, CANDIDACY_MEMBERS_MAX))]
@@ -334,7 +337,8 @@ class Waiting:
 
     @property
     def _trusts_one_address(self) -> bool:
-        """Whatever is wrong there is ours; if there are several nodes to ask, or one has answered, it may be theirs."""
+        """True if only one address is known and none has answered, so that a refusal there must be this node's
+        mistake."""
         return not self._answered and len(self._application.addresses) == 1
 
     def _on_refusal(self, address: str, refusal: HandshakeRefused) -> None:
@@ -369,7 +373,7 @@ class Waiting:
         self._look_for_ourselves(reply)
 
     def _note_candidate(self, address: str, candidate: Candidacy | None, asked_s: float) -> None:
-        """A question to `address` is over, and a `candidate` answered it, or none."""
+        """Record the result of a request to `address`: the `candidate` that answered, or None."""
         if self._founders is None:
             if candidate is not None:
                 self._say_once(address, "is no member of a cluster yet; trying on")
@@ -383,7 +387,7 @@ class Waiting:
         elif not self._founders.missing:
             if not self._all_there:
                 self._all_there = True
-                self._wake.set()  # The next round brings the second answers.
+                self._wake.set()  # Start the next round now, because founding needs a second answer from every node.
             agreed = self._founders.agreed()
             if agreed and not self._answered and not self._over:
                 self._found(agreed)
@@ -432,7 +436,7 @@ class Waiting:
                 self._report(f"waiting for {first} to create the cluster: all nodes of --peers are running")
 
     def _learn(self, value: RingValue) -> None:
-        """Take over a newer ring; raises `PeerError` if it is none, or another cluster's."""
+        """Adopt `value` if it is a newer ring. Raises `PeerError` if it is invalid, or belongs to another cluster."""
         fault = value_fault(value)
         if fault or value.cluster_id != self._cluster_id:
             raise PeerError(fault or f"it is of the cluster {value.cluster_id}")
@@ -442,7 +446,7 @@ class Waiting:
         self._newest = value
 
     def _look_for_ourselves(self, reply: CandidacyReply) -> None:
-        """Only the ring of a member has secrets."""
+        """Check whether `reply` makes this node a member. Only a ring that is sent to a member includes the secrets."""
         assert self._newest is not None
         if reply.ring.position < self._newest.position:
             return
@@ -476,7 +480,7 @@ class Waiting:
         self._emit("waiting", node_id=candidacy.id, cluster_id=self._cluster_id, member=first.client_address)
 
     def _report(self, doing: str) -> None:
-        """Log it, and answer health checks with it."""
+        """Log what the node is `doing`, and report it in health checks."""
         self.doing = doing
         log.info("%s", doing)
 
@@ -489,7 +493,7 @@ class Waiting:
         self._wake.set()
 
     def _say_once(self, who: str, what: str) -> None:
-        """Log it, once for each of a bounded number of peers and reasons."""
+        """Log a problem with the peer `who` only once. The number of remembered problems is bounded."""
         if (who, what) not in self._said and len(self._said) < CANDIDACY_MEMBERS_MAX:
             self._said.add((who, what))
             log.warning("%s %s", who, what)

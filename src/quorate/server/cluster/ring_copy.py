@@ -23,11 +23,13 @@ log = logging.getLogger("quorate.server")
 
 
 class RingCopy:
-    """DIR/cluster.json of a running node."""
+    """Writes each new ring of a running node to DIR/cluster.json."""
 
     def __init__(self, directory: DataDirectory, kept: ClusterFile, number: int, shared: str = "") -> None:
-        """`kept` is what the file holds now, `number` this node's member number. `shared`: path of the cluster file of
-        `quorate up`, which starts nodes whose disk was lost, and so has to go with the newest secrets."""
+        """`kept` is the file's current content, and `number` is this node's member number.
+
+        `shared` is the path of the cluster file of `quorate up`, if any, which must also get the newest secrets.
+        """
         self._shared = shared
         self._path: Path = directory.cluster_path
         self._identity_path: Path = directory.identity_path
@@ -39,7 +41,8 @@ class RingCopy:
     def on_ring(self, ring: RingValue) -> None:
         """Schedule a write of `ring`, which the node has adopted."""
         if all(member.number != self._number for member in of_value(ring).ring.members):
-            return  # The node has left: its directory is still to start it, until all that it held is handed over.
+            # The node has left the ring. Keep the old file, so that it can restart until it has handed over its data.
+            return
         self._wanted = self._kept.renewed(ring)
         if self._writing is None:
             self._writing = asyncio.get_running_loop().create_task(self._write())

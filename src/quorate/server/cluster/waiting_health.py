@@ -25,11 +25,11 @@ from quorate.server.network.client_ports import open_port
 from quorate.server.network.listeners import bind
 
 CONNECTIONS_MAX: Final = 64
-"""Probes ask one at a time."""
+"""The limit of HTTP connections. It is low, because only health probes connect to a waiting node."""
 
 
 class _NoStore:
-    """What the HTTP server gets instead of a node."""
+    """A placeholder for the node that the HTTP server needs, while there is no node yet."""
 
     def __init__(self, doing: Callable[[], str]) -> None:
         self._doing = doing
@@ -38,7 +38,7 @@ class _NoStore:
         return f"this node is not yet a member of a cluster. It is {self._doing()}"
 
     def count(self, event: str) -> None:
-        """There are no metrics yet."""
+        """Ignore the event, because a waiting node has no metrics."""
 
 
 async def _not_yet(call: Call) -> web.StreamResponse:
@@ -50,9 +50,9 @@ _ROUTES: Final = tuple(route if route in HEALTH else replace(route, handler=_not
 
 @asynccontextmanager
 async def health_answered(address: str, tls: ClientTls | None, doing: Callable[[], str]) -> AsyncIterator[None]:
-    """Answer on the HTTP port `address` for as long as this lasts. Raises `StartupError`.
+    """Serve health checks on the HTTP port `address` while the block runs. Raises `StartupError`.
 
-    `doing` completes the sentence "This node is …".
+    `doing` returns the end of the sentence "This node is …".
     """
     scheduler = LoopScheduler(asyncio.get_running_loop())
     store = cast(Store, _NoStore(doing))

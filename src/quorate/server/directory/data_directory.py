@@ -1,19 +1,17 @@
-"""A node's data directory: who it belongs to, and that only one process uses it.
+"""A node's data directory: its identity, and the lock that keeps a second process out.
 
-    DIR/identity.json   which node of which cluster this is, and the feature level that a program needs to open it
-    DIR/cluster.json    the cluster's secret and the newest ring that the node knows (see `cluster_file`)
-    DIR/candidate.json  who this node will be once it is joined to a cluster; until then it has no identity
-    DIR/retired.json    the node has left its cluster, and why: nothing is ever started here again
-    DIR/lock            held by the running node's process
+    DIR/identity.json   the node's id and cluster, and the feature level that a program needs to open the directory
+    DIR/cluster.json    the cluster's secret, and the newest ring that the node knows
+    DIR/candidate.json  the id that the node will have once it has joined a cluster
+    DIR/retired.json    why the node has left its cluster; it can never start here again
+    DIR/lock            locked by the running node's process
     DIR/store/          the storage engine's files
 
 Invariants:
-- A node's identity is its UUID and lives with its data; names, ports and addresses may change.
-- A directory never changes its owner, unless an operator makes a copy of it another cluster's (`detaching`); and data
-  without an identity is never adopted: a node that forgot who it is must not begin a new life on top of an old one.
-- Other users of the machine cannot read it (`private_files`).
-- The lock is the kernel's (`flock`), so it goes with the process however that ends. The process id in the file is
-  only for the message.
+- A node's identity is its UUID, and stays with its data. Names and addresses may change.
+- Only `quorate detach` changes a directory's identity. Data without an identity is never adopted.
+- Other users of the machine cannot read the directory.
+- The lock is an `flock`, so it ends with the process. The process id in the file is only for error messages.
 """
 
 from __future__ import annotations
@@ -46,13 +44,13 @@ class Identity(msgspec.Struct, frozen=True):
 
     cluster_id: str
     node_id: str
-    """UUID, 32 hexadecimal digits; equal to `Member.id` in the ring."""
+    """The node's UUID as 32 hexadecimal digits, which is `Member.id` in the ring."""
     name: str
     number: int
-    """Member number in the ring."""
+    """The node's member number in the ring."""
     engine: str
     feature_level: int = FIRST_LEVEL
-    """The highest that the node has used. It is the file's format, so older programs refuse the directory."""
+    """The highest feature level that the node has used. Programs that do not support it refuse the directory."""
     from_first_release: bool | msgspec.UnsetType = msgspec.UNSET
     """Set if the node went from the first release straight to Quorate 0.11 or later, so its clients are as old."""
 
@@ -63,16 +61,16 @@ class Candidate(msgspec.Struct, frozen=True):
     node_id: str
     name: str
     key: str = ""
-    """Private: proves to members that the id is its own (`adapters.transport.candidate_proof`)."""
+    """A private key that proves to members that the candidate owns its id."""
 
 
 class Retirement(msgspec.Struct, frozen=True):
-    """Why a node is no more."""
+    """The reason and time of a node's departure from its cluster."""
 
     name: str
     reason: str
     at: str
-    """UTC, ISO 8601."""
+    """When the node was retired, in UTC and ISO 8601."""
 
 
 def new_id() -> str:
@@ -81,7 +79,7 @@ def new_id() -> str:
 
 
 _MADE = b"made this directory\n"
-"""In the lock file, so that a first start that failed can be repeated."""
+"""Written into the lock file of a directory that a node created, so that a failed first start can be repeated."""
 
 
 class DataDirectory:
@@ -91,7 +89,7 @@ class DataDirectory:
         self.path = path
         self._lock = lock
         self.made = made
-        """Was it made by starting a node? Else it may be where a volume belongs that is not mounted."""
+        """True if a node created the directory. Otherwise, an empty one may be the mount point of a missing volume."""
 
     @classmethod
     def open(
@@ -112,7 +110,8 @@ class DataDirectory:
         try:
             _acquire(lock, path, lock_wait_ms)
             if made:
-                os.pwrite(lock, b"\n" + _MADE, 0)  # Also if `prepare` refuses this start.
+                # Record this before `prepare`, so that it holds even if `prepare` refuses the start.
+                os.pwrite(lock, b"\n" + _MADE, 0)
             made = made or _MADE in os.pread(lock, 64, 0)
             if prepare is not None:
                 prepare(cls(path, -1, made))
@@ -131,7 +130,7 @@ class DataDirectory:
 
     @classmethod
     def look(cls, path: Path) -> tuple[DataDirectory, str]:
-        """The directory as it is or would be made, to be read only, and the process that uses it; empty: none does.
+        """Open the directory for reading, without locking or creating it. Also return the process that uses it, or "".
 
         Raises `StartupError` if it cannot be read.
         """
@@ -167,7 +166,8 @@ class DataDirectory:
         return self.path / "candidate.json"
 
     def identity(self) -> Identity | None:
-        """The directory's identity; None if it is new. Raises `StartupError` if that is uncertain."""
+        """Return the directory's identity, or None if it is new. Raises `StartupError` if the identity is damaged or
+        lost."""
         remedy = "restore this file from a copy, or move the directory away and let a new node take its place"
         identity = read_as(self.identity_path, Identity, "the node's identity", remedy)
         if identity is None and self.store_path.exists() and any(self.store_path.iterdir()):
@@ -178,13 +178,13 @@ class DataDirectory:
         return identity
 
     def claim(self, identity: Identity) -> None:
-        """Make this directory `identity`'s, for ever; raises `StartupError` if it cannot be written."""
+        """Give this new directory its permanent `identity`. Raises `StartupError` if the write fails."""
         assert self.identity() is None, "a directory never changes its owner"
         self.reassign(identity)
         self.candidate_path.unlink(missing_ok=True)
 
     def reassign(self, identity: Identity) -> None:
-        """Make this directory, which is a copy, another cluster's; raises `StartupError` if it cannot be written."""
+        """Replace the identity of this copied directory with that of another cluster. Raises `StartupError`."""
         self._write(self.identity_path, identity, identity.feature_level)
 
     def require_level(self, level: int) -> None:
@@ -200,7 +200,8 @@ class DataDirectory:
         self._write(self.identity_path, identity, FEATURE_LEVEL_MAX)
 
     def candidate(self) -> Candidate | None:
-        """The candidate that is waiting here. Raises `StartupError` if that is uncertain."""
+        """Return the stored identity of a node that is waiting to join, or None. Raises `StartupError` if it is
+        damaged."""
         return read_as(self.candidate_path, Candidate, "the waiting node's id", "give an empty --data directory")
 
     def stand(self, candidate: Candidate) -> None:
@@ -209,7 +210,8 @@ class DataDirectory:
         self._write(self.candidate_path, candidate)
 
     def retire(self, retirement: Retirement) -> None:
-        """Start nothing here any more; raises `StartupError` if it cannot be written."""
+        """Mark the directory as retired, so that no node starts in it again. Raises `StartupError` if the write
+        fails."""
         self._write(self.path / RETIRED_NAME, retirement)
 
     def _write(self, path: Path, document: msgspec.Struct, level: int = FIRST_LEVEL) -> None:
@@ -219,14 +221,15 @@ class DataDirectory:
             raise _unusable(self.path, error) from None
 
     def close(self) -> None:
-        """Let the next process in. Idempotent."""
+        """Release the directory's lock. Safe to call twice."""
         if self._lock >= 0:
             os.close(self._lock)
             self._lock = -1
 
 
 def read_retirement(path: Path) -> Retirement | None:
-    """Why the node in `path` was retired; None if it was not. Raises `StartupError` if that is uncertain."""
+    """Return why the node in `path` was retired, or None if it was not. Raises `StartupError` if the file is
+    damaged."""
     remedy = "the node has most likely left its cluster: give an empty --data directory"
     return read_as(path / RETIRED_NAME, Retirement, "the note that the node has left", remedy)
 
@@ -249,7 +252,7 @@ def _acquire(lock: int, path: Path, wait_ms: int) -> None:
 
 
 def _holder(lock: int) -> str:
-    """The process that has locked the directory, as it has written there."""
+    """Describe the process that holds the directory's lock, from what it has written into the lock file."""
     return os.pread(lock, 32, 0).decode("ascii", "replace").partition("\n")[0] or "unknown"
 
 

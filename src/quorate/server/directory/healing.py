@@ -1,13 +1,11 @@
-"""Heals a damaged store: the node stops, its store is rebuilt (`adapters.storage.salvage`), and it starts again.
+"""Heals a damaged store: the node stops, its store is salvaged, and it starts again in the same process.
 
-All this happens in one process. Afterwards the node is filled from the other replicas.
+The node then bootstraps from the other replicas. The damaged files are kept until those have repaired the loss. If no
+replica can, the files stay until an operator deletes them, and until then reading a key that may have been lost is an
+error, never "not found". A damaged log may have held any key, so a node with unreplicated keys does not start until an
+operator accepts the loss.
 
-The damaged files are kept until other replicas have made up for them. If none can, they stay until an operator deletes
-them, and until then a key that may have been lost is an error, never "not found". A damaged log may have held any key,
-so a node with keys that have no other replica does not start until an operator accepts the loss.
-
-Rejected: swapping the store under a running node. Its caches, trees, hints and votes all assume that the store does
-not change; a start already handles a store that has lost writes.
+The store is not swapped under a running node, whose caches, hash trees and votes all depend on its content.
 """
 
 from __future__ import annotations
@@ -37,25 +35,25 @@ from quorate.node.node import Node
 
 CHECK_INTERVAL_S: Final = 1.0
 REBUILDS_MAX: Final = 5
-"""In `REBUILDS_PERIOD_S`. A disk that needs more is failing, and restarts would only hide that."""
+"""The most rebuilds within `REBUILDS_PERIOD_S`. A disk that needs more is failing, and restarts would hide that."""
 REBUILDS_PERIOD_S: Final = 3_600
 
 log = logging.getLogger("quorate.storage")
 
 
 class StoreHealing:
-    """Of the store in `path`, over all starts of one process."""
+    """Detects and heals damage to the store in `path`. It lives as long as the process, across restarts of the node."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._kept = path / DAMAGED_NAME
         self._rebuilds_s: list[float] = []
         self._obstacle = ""
-        """Why the store is not rebuilt."""
+        """The reason why the store cannot be rebuilt, or empty."""
         self.alone = False
-        """The cluster has no other member."""
+        """True if the cluster has no other member."""
         self.found = ""
-        """The damage for which the node is stopping."""
+        """A description of the damage because of which the node is stopping, or empty."""
 
     @property
     def rebuilt_s(self) -> float | None:
@@ -63,7 +61,7 @@ class StoreHealing:
         return self._rebuilds_s[-1] if self._rebuilds_s else None
 
     def open(self, deliver: Deliver, block_cache_bytes: int) -> RocksDbEngine:
-        """Raises `DamagedStore` before RocksDB would discard anything readable, and `StartupError`."""
+        """Open the store. Raises `DamagedStore` before RocksDB would discard anything readable, or `StartupError`."""
         try:
             prepare(self._path)
         except OSError as error:
@@ -71,7 +69,8 @@ class StoreHealing:
         return RocksDbEngine(self._path, deliver, block_cache_bytes=block_cache_bytes, on_torn_log=refuse_cutting_log)
 
     def rebuild(self, damage: DamagedStore) -> None:
-        """Call while the store is closed, and then start the node. Raises `StartupError` if that is of no use."""
+        """Rebuild the closed store, before the node starts again. Raises `StartupError` if starting again would not
+        help."""
         self.found = ""
         self._check_rate()
         if self._obstacle:
@@ -80,13 +79,14 @@ class StoreHealing:
         try:
             count, gaps = salvage(self._path, self._check_ledger)
         except (StorageError, OSError) as error:
-            self._obstacle = str(error)  # The node still starts if the store opens.
+            # The rebuild has failed, but the node still starts if the damaged store can be opened.
+            self._obstacle = str(error)
             return
         self._rebuilds_s = [*self._rebuilds_s[1 - REBUILDS_MAX :], time.time()]
         log.warning("rebuilt the store: %d entries were kept, and %d ranges of keys were unreadable", count, len(gaps))
 
     def begin(self, node: Node) -> None:
-        """Call before the node serves. Raises `StartupError` if it would serve outdated values."""
+        """Check the rebuilt store before the node serves. Raises `StartupError` if it would serve outdated values."""
         self._check_lost_writes(node)
         damage = node.storage.records.damage
         damage.lost_ranges = [(gap.start, gap.end) for gap in kept_gaps(self._path) if gap.space == Space.DATA]
@@ -108,7 +108,8 @@ class StoreHealing:
         before = ""
         while True:
             found = ""
-            with suppress(StorageError, OSError):  # The whole directory is gone, or fails. That fences the node.
+            # If the whole directory is gone or failing, the node's own disk check puts it into read-only mode.
+            with suppress(StorageError, OSError):
                 found = await self._damage(engine)
             if stopping.is_set():
                 return
@@ -117,7 +118,8 @@ class StoreHealing:
                 damage.notice = self._damage_notice(found)
                 if not before:
                     log.error("%s", damage.notice)
-                elif not self._obstacle:  # Only at the second look: RocksDB may have been replacing a file.
+                # Act only when the damage is seen twice, because RocksDB may have been replacing a file the first time.
+                elif not self._obstacle:
                     self.found = found
                     stopping.set()
                     return
@@ -132,7 +134,7 @@ class StoreHealing:
         engine.check_place()
         for name in broken:
             if name in tables and name not in engine.tables():
-                continue  # A merge has replaced it.
+                continue  # A compaction has replaced this file since it was listed.
             if name not in tables or not await asyncio.to_thread(put_back, database / name):
                 return f"{name} is missing or cut off"
             log.error("%s was deleted, and has been written again from the open file", database / name)
@@ -144,7 +146,7 @@ class StoreHealing:
         return f"the store is damaged ({found}). The node restarts to rebuild it"
 
     async def _look_at_kept(self, node: Node, refilling: bool) -> str:
-        """Remove the damaged files once they are not needed. Returns the notice."""
+        """Remove the kept damaged files once they are no longer needed. Return the notice for `quorate status`."""
         if await asyncio.to_thread(self._kept.exists):
             if node.bootstrap.partitions or not node.serves:
                 return "the store was damaged and has been rebuilt. The node is being filled from the other replicas"
@@ -163,7 +165,8 @@ class StoreHealing:
             self._obstacle = f"it was damaged {REBUILDS_MAX} times within an hour, so the disk needs replacing"
 
     def _check_ledger(self, snapshot: Snapshot) -> None:
-        """Only other members can bring back the buckets' properties and the users."""
+        """Refuse to rebuild a single node's store if its ring is unreadable. No other member has its buckets and
+        users."""
         if self.alone:
             with suppress(StorageError):
                 if snapshot.get(Space.META, LEDGER_KEY) is not None:

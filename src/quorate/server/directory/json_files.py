@@ -1,11 +1,7 @@
-"""Small JSON files that are written atomically: a node's identity, a cluster file, a journal.
+"""Small JSON files that are written atomically, such as a node's identity, a cluster file or a journal.
 
-Invariants:
-- After any crash, a reader finds the complete old document or the complete new one.
-- Each document has a checksum, so damage and accidental edits are detected.
-
-Rejected: keeping these facts in the storage engine. They identify the store, and must be readable when the engine does
-not open.
+After a crash, a reader finds the complete old document or the complete new one. Each document has a checksum, which
+detects damage and accidental edits.
 """
 
 from __future__ import annotations
@@ -30,7 +26,7 @@ Kind = TypeVar("Kind")
 
 
 class DamagedDocument(StartupError):
-    """The file is there and is not what was written."""
+    """A JSON file exists, but its content is invalid or does not match its checksum."""
 
 
 def write_document(path: Path, document: Any, level: int = FIRST_LEVEL) -> None:
@@ -43,7 +39,7 @@ def write_document(path: Path, document: Any, level: int = FIRST_LEVEL) -> None:
 
 
 def read_as(path: Path, kind: type[Kind], what: str, remedy: str) -> Kind | None:
-    """The document at `path` as a `kind`; see `read_document`."""
+    """Read the document at `path` with `read_document`, and convert it to the type `kind`."""
     document = read_document(path, what, remedy)
     try:
         return None if document is None else msgspec.convert(document, kind)
@@ -69,7 +65,8 @@ def read_document(path: Path, what: str, remedy: str) -> dict[str, Any] | None:
             raise ValueError("not an object")
         if document.get(_CHECKSUM) != _checksum(document):
             raise ValueError("its checksum does not match its content")
-    except (ValueError, RecursionError) as error:  # UnicodeDecodeError and JSONDecodeError are ValueErrors
+    # This also catches UnicodeDecodeError and JSONDecodeError, which are ValueErrors.
+    except (ValueError, RecursionError) as error:
         raise DamagedDocument(f"{what} in {path} is damaged ({error}); {remedy}") from None
     del document[_CHECKSUM]
     found = document.pop("format", None)
@@ -79,7 +76,7 @@ def read_document(path: Path, what: str, remedy: str) -> dict[str, Any] | None:
 
 
 def reason(error: OSError) -> str:
-    """What went wrong, in words that a person can act on."""
+    """Describe `error` in words that a user can act on."""
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         return "the disk is full"
     if error.errno in (errno.EACCES, errno.EPERM):

@@ -1,4 +1,4 @@
-"""Data that a newer version of Quorate has written is refused before anything is changed, even the lock file."""
+"""Refuses a data directory that a newer version of Quorate has written, before anything in it is changed."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def _refuse_newer_document(path: Path) -> None:
 
 def _refuse_newer_store(path: Path) -> None:
     if path.is_dir():
-        # Imported late: without a store, RocksDB is not loaded.
+        # This import is late, so that RocksDB is loaded only if there is a store.
         from quorate.adapters.storage.rocksdb_families import refuse_unknown_families  # noqa: PLC0415
         from quorate.adapters.storage.rocksdb_open import DATABASE_NAME  # noqa: PLC0415
 

@@ -1,11 +1,7 @@
-"""Only the user that a node runs as can read what it stores.
+"""Makes a node's files and backups readable only by the user that the node runs as.
 
-The process makes all files and directories for its own user alone (`keep_private`), also those that RocksDB makes, and
-backups. A data directory that others can read, such as one that was copied or made by hand, is closed to them when the
-node starts (`close_to_others`).
-
-Rejected: refusing to start with such a directory, as PostgreSQL does. In containers, the directory itself often belongs
-to another user, and its group needs access. What the node makes in it is private even then.
+If an existing data directory is open to others, the node restricts it at startup instead of refusing it. In containers,
+the directory itself often belongs to another user, and its group needs access.
 """
 
 from __future__ import annotations
@@ -23,19 +19,19 @@ log = logging.getLogger("quorate.server")
 
 
 def keep_private() -> None:
-    """Make files and directories for this user only, from now on and in the whole process."""
+    """Set the process's umask, so that all new files and directories are accessible to this user only."""
     os.umask(OTHERS)
 
 
 def close_to_others(directory: Path) -> None:
-    """Take all rights of other users on the data directory `directory`, and log it if it held anything."""
+    """Remove other users' access to the data directory, and log that if it already held data."""
     closed = [path for path in _contents(directory) if _close(path)]
     if _close(directory) and closed:
         log.warning("other users of this machine could read %s. Only its owner can now", directory)
 
 
 def _contents(directory: Path) -> Iterator[Path]:
-    """What a node keeps there, and nothing else that may be in the same place."""
+    """Yield the node's own files and folders in `directory`, but not unrelated ones that may be there too."""
     yield from (directory / "lock", *directory.glob("*.json"))
     for parent, _, files in os.walk(directory / "store"):
         yield Path(parent)
@@ -43,11 +39,11 @@ def _contents(directory: Path) -> Iterator[Path]:
 
 
 def _close(path: Path) -> bool:
-    """Take the rights of others on `path`; False if they had none, or it belongs to another user."""
+    """Remove other users' access to `path`. Return False if they had none, or if `path` belongs to another user."""
     with contextlib.suppress(OSError):
         status = path.lstat()
         mode = stat.S_IMODE(status.st_mode)
-        # /tmp and its like are for everyone.
+        # Leave sticky directories such as /tmp alone, because they are meant to be shared.
         if mode & OTHERS and not mode & stat.S_ISVTX and not stat.S_ISLNK(status.st_mode):
             path.chmod(mode & ~OTHERS)
             return True

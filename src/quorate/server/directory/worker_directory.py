@@ -21,21 +21,21 @@ WORKERS_FILE = "workers.json"
 
 
 class HostFile(msgspec.Struct, frozen=True):
-    """Whose workers are in a directory."""
+    """The content of workers.json: the name and number of a host's workers."""
 
     name: str
-    """What theirs begin with."""
+    """The host's name, with which its workers' names begin: "n4" for n4.1 and n4.2."""
     workers: int
 
 
 def read_host_file(path: Path) -> HostFile | None:
-    """The workers of the data directory `path`; None if it has none. Raises `StartupError` if that is uncertain."""
+    """Read workers.json in `path`, or return None if there is none. Raises `StartupError` if it is damaged."""
     remedy = "each worker can be started by itself: quorate start --data DIR/NAME"
     return read_as(path / WORKERS_FILE, HostFile, "the number of workers", remedy)
 
 
 def write_host_file(path: Path, name: str, workers: int) -> None:
-    """Raises `StartupError` if it cannot be written."""
+    """Write workers.json in `path`. Raises `StartupError` if the write fails."""
     try:
         write_document(path / WORKERS_FILE, HostFile(name, workers))
     except OSError as error:

@@ -1,7 +1,7 @@
-"""The certificate that a node shows to clients, and the CA that their certificates must come from.
+"""Loads and reloads the certificate that a node shows to clients, and the CA for clients' certificates.
 
-Invariant: only files that were checked are used. Files that cannot be used are reported, and new connections go on with
-the certificate before them. Open connections keep theirs.
+Files are checked before they are used. If new files are unusable, the node logs that and keeps the previous
+certificate. Open connections always keep theirs.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from quorate.server.settings.addresses import is_loopback
 from quorate.server.settings.reloading import Reloading
 
 EXPIRES_SOON_S: Final = 7 * 86_400
-"""As long before it expires, a certificate that is not renewed becomes a warning."""
+"""The node warns about a certificate that expires within this time."""
 _WARNING_INTERVAL_S: Final = 86_400
 
 log = logging.getLogger("quorate.server")
@@ -39,12 +39,12 @@ class Certificate(NamedTuple):
     path: Path
     context: ssl.SSLContext
     names: tuple[str, ...]
-    """Host names and addresses that it was issued for."""
+    """The host names and IP addresses that the certificate was issued for."""
     begins_s: float
     expires_s: float
 
     def is_for(self, host: str) -> bool:
-        """Do clients accept it for a node that they connect to as `host`?"""
+        """True if clients that connect to `host` accept this certificate."""
         try:
             return str(ipaddress.ip_address(host)) in self.names
         except ValueError:
@@ -52,7 +52,8 @@ class Certificate(NamedTuple):
             return host in self.names or f"*.{host.partition('.')[2]}" in self.names
 
     def fault(self, now_s: float) -> str:
-        """Why clients refuse it now, whatever the name; empty if they do not."""
+        """Return why clients refuse the certificate at `now_s`, whatever host they connect to, or "" if they accept
+        it."""
         if now_s < self.begins_s:
             return f"{self.path} is not valid before {_date(self.begins_s)}. Check the clock of this host"
         return f"{self.path} expired on {_date(self.expires_s)}. Renew it" if now_s >= self.expires_s else ""
@@ -61,13 +62,13 @@ class Certificate(NamedTuple):
         return self.expires_s - time.time() < EXPIRES_SOON_S
 
     def validity(self) -> str:
-        """In words, with what to do if it expires soon."""
+        """Describe how long the certificate is valid, with advice if it expires soon."""
         text = f"{self.path} expires on {_date(self.expires_s)}"
         return f"{text}. Renew it" if self.expires_soon() else text
 
 
 def read_certificate(configuration: NodeConfiguration) -> Certificate:
-    """What the files of the configuration hold. Raises `StartupError` if TLS cannot work with them."""
+    """Read the configured certificate and key. Raises `StartupError` if they cannot be used for TLS."""
     path = Path(configuration.tls_certificate)
     key = Path(configuration.tls_key or path)
     authority = Path(configuration.tls_client_ca) if configuration.tls_client_ca else None
@@ -92,7 +93,7 @@ def _context(path: Path, key: Path, authority: Path | None) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION
     try:
-        # An empty password, or OpenSSL would ask for that of an encrypted key on the terminal.
+        # Pass an empty password, or OpenSSL would prompt on the terminal for that of an encrypted key.
         context.load_cert_chain(path, key, password="")
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
@@ -106,7 +107,8 @@ def _context(path: Path, key: Path, authority: Path | None) -> ssl.SSLContext:
             context.load_verify_locations(authority)
         except ssl.SSLError as error:
             raise StartupError(f"tls_client_ca {authority} holds no CA certificate: {error.reason or error}") from None
-        context.verify_mode = ssl.CERT_OPTIONAL  # See `api/tls.py`.
+        # The protocol handlers enforce client certificates themselves, because health checks need none.
+        context.verify_mode = ssl.CERT_OPTIONAL
     return context
 
 
@@ -136,16 +138,16 @@ class ClientTls:
     def __init__(self, configuration: NodeConfiguration) -> None:
         self._configuration = configuration
         self.optional = configuration.tls_optional
-        """Clients may connect without TLS, too."""
+        """True if clients may also connect without TLS."""
         self._files = WatchedFiles(configuration.tls_certificate, configuration.tls_key, configuration.tls_client_ca)
         self.certificate = read_certificate(configuration)
-        """The newest one that can be used."""
+        """The most recent certificate that was usable."""
         self._warned_s = 0.0
         self._following: asyncio.Task[None] | None = None
 
     @classmethod
     def configured(cls, configuration: NodeConfiguration) -> ClientTls | None:
-        """None if there is to be no TLS. Raises `StartupError`."""
+        """Return the TLS settings for clients, or None if no certificate is configured. Raises `StartupError`."""
         return cls(configuration) if configuration.tls_certificate else None
 
     def fault(self, client_address: str, http_address: str) -> str:
@@ -164,7 +166,7 @@ class ClientTls:
         return fault
 
     def obey(self, reloading: Reloading, resp: RespServer, http: HttpServer) -> None:
-        """Follow changes of the configuration."""
+        """Register with `reloading`, so that changes of the TLS settings reach both servers."""
 
         def apply(configuration: NodeConfiguration) -> None:
             before, self.optional = self.optional, configuration.tls_optional
@@ -189,7 +191,7 @@ class ClientTls:
             )
 
     def reload(self) -> None:
-        """Use the files as they are now, if they can be used."""
+        """Read the certificate files again, and use them for new connections if they are valid."""
         self._files.mark_read()
         try:
             found = read_certificate(self._configuration)
@@ -203,9 +205,10 @@ class ClientTls:
         log.info("new connections use the new certificate: %s", found.validity())
 
     def follow_files(self) -> None:
-        """From now on, take over changed files, and warn before the certificate expires."""
+        """Start a task that reloads changed certificate files, and warns before the certificate expires."""
         if self._following is None:
-            self._following = asyncio.create_task(self._follow())  # Ends with the loop.
+            # The task is never cancelled, and ends with the event loop.
+            self._following = asyncio.create_task(self._follow())
 
     async def _follow(self) -> None:
         while True:

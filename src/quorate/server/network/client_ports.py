@@ -17,11 +17,11 @@ REFUSALS: Final = {
     "redis": replies.error("NOTLS", "this port accepts TLS connections only"),
     "http": raw_answer(Problem("bad-request", "this port accepts TLS connections only. Use https://"), "-"),
 }
-"""What a client without TLS gets to read."""
+"""The error that each protocol sends to a client that connects without TLS."""
 
 
 class Port(Protocol):
-    """What `create_server` returns, as far as it is used."""
+    """The part of `asyncio.Server` that the node uses, which `TlsPort` implements too."""
 
     def close(self) -> None: ...
 
@@ -34,7 +34,7 @@ async def open_port(
     tls: ClientTls | None,
     count: Callable[[str], None],
 ) -> Port:
-    """Serve the clients that connect to `listener`. `backlog`: of those that are not served yet."""
+    """Serve the clients that connect to `listener`. At most `backlog` of them can be waiting to be served."""
     if tls is None:
         return await asyncio.get_running_loop().create_server(make_protocol, sock=listener, backlog=backlog)
     tls.follow_files()

@@ -17,16 +17,16 @@ from quorate.api.tls import has_all
 
 DRAIN_MS: Final = 2_000
 POPS_DRAIN_MS: Final = 20_000
-"""For pops and transactions in doubt. The supervisors in `deploy/` kill a node after 30 s."""
+"""How long a stopping node waits for in-doubt pops and transactions. The files in `deploy/` allow 30 s for a stop."""
 _LOOK_AGAIN_S: Final = 0.02
 _LAST_BYTES_S: Final = 0.1
-"""The event loop does not report when it has sent the last 64 KiB of a TLS connection."""
+"""A final wait for TLS connections, because the event loop does not report when their last 64 KiB are sent."""
 
 log = logging.getLogger("quorate.server")
 
 
 async def drain(server: RespServer | HttpServer) -> None:
-    """Let the clients have the replies to what they have asked already, for at most `DRAIN_MS`, and close all."""
+    """Finish the requests in progress and send their replies, for at most `DRAIN_MS`. Then close all connections."""
     empty = asyncio.Event()
     server.on_empty = empty.set
     what = "HTTP clients" if isinstance(server, HttpServer) else "clients"
@@ -57,7 +57,7 @@ async def drain(server: RespServer | HttpServer) -> None:
 
 
 async def _finish_pops(server: RespServer, most_ms: int) -> None:
-    """Wait until pops know their outcomes, and have delivered their elements or put them back."""
+    """Wait until the pops in progress have an outcome, and have delivered or requeued their elements."""
     now_s = asyncio.get_running_loop().time
     until_s = now_s() + most_ms / 1000
     while server.pops_in_flight:

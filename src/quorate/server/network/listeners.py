@@ -1,4 +1,4 @@
-"""Listening sockets, bound before anything else is opened: a port in use refuses a start that has done nothing yet."""
+"""Binds listening sockets. This happens first, so that a port in use refuses a start before it has changed anything."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ BACKLOG = 1024
 
 
 def bind(address: str, what: str) -> socket.socket:
-    """A socket bound to `address` ("host:port"); raises `StartupError` if it cannot be had."""
+    """Return a socket that listens on `address` ("host:port"). Raises `StartupError` if the address is unavailable."""
     host, port = parse_address(address, what)
     try:
         family, kind, protocol, _, resolved = socket.getaddrinfo(
@@ -27,7 +27,7 @@ def bind(address: str, what: str) -> socket.socket:
         if family == socket.AF_INET6:
             listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         listener.bind(resolved)
-        # With SO_REUSEADDR two sockets may be bound to one port; only one may listen on it.
+        # Listen now to detect a port in use: with SO_REUSEADDR, binding alone may succeed for two sockets.
         listener.listen(BACKLOG)
         listener.setblocking(False)
     except OSError as error:

@@ -16,13 +16,13 @@ from quorate.base.ports import Clock
 from quorate.node.node import Node
 
 NICENESS: Final = 5
-"""Strangers can keep this thread busy, so requests go first; but logins must not time out on a busy machine."""
+"""The password thread yields to requests, as anyone can keep it busy, but not so much that logins time out."""
 
 
 class PasswordThread:
-    """Runs one function at a time beside the event loop. `deliver` runs a callback on the loop.
+    """A daemon thread that runs password hashes one at a time. `deliver` runs a callback on the event loop.
 
-    It ends with the process. `api.logins` bounds how many wait.
+    The caller bounds the number of waiting hashes.
     """
 
     def __init__(self, deliver: Callable[[Callable[[], None]], None]) -> None:
@@ -31,7 +31,7 @@ class PasswordThread:
         self._thread: threading.Thread | None = None
 
     def run(self, work: Callable[[], Any], done: Callable[[Any], None]) -> None:
-        """Have `done` called on the loop with what `work` returns."""
+        """Run `work` in the thread, and then call `done` with its result on the event loop."""
         if self._thread is None:
             self._thread = threading.Thread(target=self._work, name="passwords", daemon=True)
             self._thread.start()
@@ -42,7 +42,7 @@ class PasswordThread:
         while True:
             work, done = self._waiting.get()
             result = work()
-            with suppress(RuntimeError):  # The loop is closed.
+            with suppress(RuntimeError):  # The event loop is closed, so no login is waiting for the result.
                 self._deliver(_call(done, result))
 
 

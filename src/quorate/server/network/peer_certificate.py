@@ -1,4 +1,4 @@
-"""The certificate for connections with other nodes, as the configuration has it."""
+"""Loads the configured certificate for connections with other nodes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ log = logging.getLogger("quorate.server")
 
 
 def peer_tls(configuration: NodeConfiguration) -> PeerTls:
-    """From a company's own PKI if the files are configured, else a fresh one. Raises `StartupError`."""
+    """Return the TLS settings for peers, from the configured files or else self-signed. Raises `StartupError`."""
     if not configuration.peer_certificate:
         return make_tls()
     names = (configuration.peer_certificate, configuration.peer_key, configuration.peer_authority)
@@ -24,17 +24,17 @@ def peer_tls(configuration: NodeConfiguration) -> PeerTls:
 
 
 class PeerCertificate:
-    """Follows the configured files, as `certificates.ClientTls` does for clients. Raises `StartupError`."""
+    """Reloads the certificate for peers when its files change. Raises `StartupError` if they are unusable at first."""
 
     def __init__(self, configuration: NodeConfiguration) -> None:
         self._configuration = configuration
         self._files = WatchedFiles(configuration.peer_certificate, configuration.peer_key, configuration.peer_authority)
         self.tls = peer_tls(configuration)
         self.use: Callable[[PeerTls], None] = lambda tls: None
-        """Called with each renewed certificate."""
+        """The callback that receives each renewed certificate."""
 
     def reload(self) -> None:
-        """Have new connections use the files as they are now, if they can be used."""
+        """Read the certificate files again, and use them for new connections if they are valid."""
         if not self._configuration.peer_certificate:
             return
         self._files.mark_read()

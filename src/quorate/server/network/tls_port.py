@@ -3,15 +3,10 @@
 A TLS connection starts with the byte 0x16, and no command or request does. The port only peeks at that byte, so the
 protocol handler still reads it. A client that uses the wrong mode gets a readable error.
 
-A connection has `CLIENT_HANDSHAKE_TIMEOUT_MS` to finish its handshake. If too many are pending, the oldest is closed:
-real clients need only milliseconds.
+A connection has `CLIENT_HANDSHAKE_TIMEOUT_MS` to finish its handshake. If too many are pending, the oldest is closed.
 
-Rejected: `create_server(ssl=…)`. It cannot change its context, and thus the CA for clients, and it gives plain clients
-no error. Ports without TLS do use `create_server`.
-
-Also rejected: a second port for TLS (cluster clients learn one address for each node from the ring); a command that
-starts TLS (no Redis client has one, and an attacker can strip it); plain text from loopback (proxies make remote
-clients look local).
+`create_server(ssl=…)` is not used, because it cannot change its context or send plain clients an error. A second port
+for TLS would not work, because cluster clients learn only one address for each node.
 """
 
 from __future__ import annotations
@@ -36,8 +31,8 @@ log = logging.getLogger("quorate.server")
 class TlsPort:
     """Serves the clients that connect to `listener`, until `close`.
 
-    `context`: for a client that connects now; `plain`: may it do without TLS now? `refusal`: what it is answered if it
-    may not. `count` takes the name of an event. At most `arriving_max` clients are between the two.
+    `context` returns the current TLS context. `plain` returns whether clients may connect without TLS, and `refusal` is
+    sent to them if not. `count` counts an event. At most `arriving_max` clients can be in their handshake.
     """
 
     def __init__(
@@ -59,12 +54,12 @@ class TlsPort:
         self._count = count
         self._arriving_max = arriving_max
         self._arriving: dict[asyncio.Task[None], None] = {}
-        """Clients that are not served yet, the oldest first."""
+        """The tasks of clients that are still in their handshake, the oldest first."""
         self._pause: asyncio.TimerHandle | None = None
         self._listen()
 
     def close(self) -> None:
-        """Accept no more clients, and close those that are not served yet. Idempotent."""
+        """Stop accepting clients, and close those that are still in their handshake. Safe to call twice."""
         if self._listener.fileno() < 0:
             return
         if self._pause is not None:
@@ -84,7 +79,8 @@ class TlsPort:
                 client, _ = self._listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
-            except OSError as error:  # There are too many open files: the client waits in the queue.
+            # Usually there are too many open files. The client stays in the kernel's queue until the next try.
+            except OSError as error:
                 log.warning("no clients are accepted for a second: %s", error.strerror)
                 self._loop.remove_reader(self._listener)
                 self._pause = self._loop.call_later(_PAUSE_S, self._listen)
@@ -99,7 +95,7 @@ class TlsPort:
             task.add_done_callback(lambda done: self._arriving.pop(done, None))
 
     async def _let_in(self, client: socket.socket) -> None:
-        """Serve a client as soon as it has shown how it speaks, or close it."""
+        """Serve a new client with or without TLS, depending on its first byte, or refuse it."""
         try:
             async with asyncio.timeout(CLIENT_HANDSHAKE_TIMEOUT_MS / 1000):
                 first = await self._first_byte(client)
@@ -109,7 +105,7 @@ class TlsPort:
                     await self._loop.connect_accepted_socket(self._make_protocol, client)
                 else:
                     self._refuse(client, first)
-        except (OSError, TimeoutError):  # It has gone, takes too long, or does not accept the certificate.
+        except (OSError, TimeoutError):  # The client has disconnected, timed out or refused the certificate.
             self._count("client_handshakes_failed")
 
     async def _encrypt(self, client: socket.socket) -> None:
@@ -122,7 +118,7 @@ class TlsPort:
             ssl_handshake_timeout=CLIENT_HANDSHAKE_TIMEOUT_MS / 1000,
             ssl_shutdown_timeout=CLIENT_GOODBYE_TIMEOUT_MS / 1000,
         )
-        # Of a client that is not read from, the rest stays in the kernel.
+        # Limit the buffer, so that data from a client that is not being read stays in the kernel.
         transport.set_read_buffer_limits(TLS_STRANGER_BYTES)
 
     def _refuse(self, client: socket.socket, first: bytes) -> None:
@@ -131,10 +127,12 @@ class TlsPort:
                 self._count("clients_without_tls_refused")
                 client.send(self._refusal)
                 client.shutdown(socket.SHUT_WR)
-                client.recv(_READ_BYTES)  # Closed with unread bytes, the connection is reset, and the answer lost.
+                # Read the request first: closing with unread bytes would reset the connection, and lose the error
+                # message.
+                client.recv(_READ_BYTES)
 
     async def _first_byte(self, client: socket.socket) -> bytes:
-        """Empty if the client closes the connection."""
+        """Peek at the client's first byte. Return empty bytes if it closes the connection instead."""
         arrived = self._loop.create_future()
 
         def on_readable() -> None:

@@ -1,7 +1,7 @@
-"""Notices when certificate files have been replaced.
+"""Polls certificate files for changes.
 
-A change counts when it has stopped: a certificate and its key are two files, and belong together. Rejected: inotify. It
-misses changes on network file systems, and a secret of Kubernetes changes by a symbolic link in another folder.
+A change is reported only once the files have been stable for an interval, because a certificate and its key are
+replaced separately. inotify would miss changes on network file systems, and of Kubernetes secrets.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ CHECK_INTERVAL_S: Final = 5.0
 
 
 class WatchedFiles:
-    """Create it just before the files are first read. Empty names are ignored."""
+    """Watches files for changes. Create it just before the files are first read. Empty names are ignored."""
 
     def __init__(self, *names: str) -> None:
         self._paths = [Path(name) for name in names if name]
@@ -24,9 +24,11 @@ class WatchedFiles:
         self._read = self._versions()
 
     async def changed(self) -> bool:
-        """Wait for one interval. True if the files differ from those that were read, and have not changed in it."""
+        """Wait for one interval. Return True if the files have changed since they were read, but not during this
+        interval."""
         await asyncio.sleep(CHECK_INTERVAL_S)
-        before, self._seen = self._seen, await asyncio.to_thread(self._versions)  # A file system may hang.
+        # Use a thread, because a network file system may hang.
+        before, self._seen = self._seen, await asyncio.to_thread(self._versions)
         return self._seen == before != self._read
 
     def _versions(self) -> list[tuple[int, int, int] | None]:

@@ -1,1 +1,1 @@
-"""A running process: its output, signals, supervisor and event loop."""
+"""The background tasks and plumbing of a node's process: logs, signals, compaction and the watch over its disk."""

@@ -1,4 +1,4 @@
-"""The thread that gives back disk space: automatically (`node.reports.compaction`), and for `quorate compact`.
+"""The thread that frees disk space by compacting, automatically or for `quorate compact`.
 
 The event loop and the thread share only attributes that one side assigns and the other reads, so neither takes a lock.
 """
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from quorate.adapters.storage.rocksdb_space import RocksDbSpace
 
 IDLE_WRITES_MAX: Final = 500
-"""Between two checks of a node that counts as idle."""
+"""A node counts as idle if it has had at most this many writes between two checks."""
 STOP_TIMEOUT_S: Final = 60.0
 AFTER_FAILURE_S: Final = 300.0
 
@@ -33,7 +33,7 @@ log = logging.getLogger("quorate.storage")
 
 
 class Compactor:
-    """Implements `node.reports.compaction.Compactions`."""
+    """Runs the store's manual compactions in a background thread. Implements `Compactions`."""
 
     def __init__(self, space: RocksDbSpace) -> None:
         self._space = space
@@ -44,20 +44,20 @@ class Compactor:
         self._stopping = False
         self._requested = self._served = 0
         self._sweep = self._sweep_seen = (0, 0)
-        """(how many sweeps have ended, the size of the records that the last one found)"""
+        """The number of completed sweeps, and the total size of the records that the last one found."""
         self._rest_until_s = 0.0
         self._figures: dict[str, Any] = {"state": "idle"}
         self.usage = Usage()
-        """As of the last check."""
+        """The store's disk usage at the last check."""
         self.compactions = 0
 
     def start(self, has_failed: Callable[[], object]) -> None:
-        """`has_failed()` is true if the store must not be written any more."""
+        """Start the thread. `has_failed()` must return true once the store may no longer be written."""
         self._has_failed = has_failed
         self._thread.start()
 
     def stop(self) -> None:
-        """Wait for the current slice. Call this before the store is closed."""
+        """Stop the thread after the slice that it is compacting. Call this before the store is closed."""
         self._stopping = True
         self._wake.set()
         if self._thread.is_alive():
@@ -83,7 +83,7 @@ class Compactor:
             self._wake.clear()
 
     def check(self) -> None:
-        """Do what is requested or due. Blocks."""
+        """Measure the store, and compact it if that was requested or is worth the cost. Blocks."""
         requested = self._requested
         try:
             if requested != self._served:

@@ -23,9 +23,9 @@ from quorate.node.reports.compaction import Room
 
 CHECK_INTERVAL_S: Final = 0.1
 SLACK_BYTES: Final = 64 * MIB
-"""Room for what arrives between two checks. A small disk gives a sixteenth of its size."""
+"""Extra room for the writes that arrive between two checks. On a small disk, it is a sixteenth of the disk instead."""
 DELETES_SHARE: Final = 0.01
-"""The share of the disk between the two stages, besides twice the slack."""
+"""The share of the disk that is kept for deletes between the two stages, in addition to twice the slack."""
 
 log = logging.getLogger("quorate.storage")
 
@@ -62,7 +62,7 @@ async def follow_room(node: Node, measure: Callable[[], Room]) -> None:
 
 
 def _workers_beside(node: Node) -> int:
-    """The workers of a host share its disk, and may all merge at once."""
+    """Return the number of workers that share this host's disk, all of which may compact at the same time."""
     members = node.view.ring.members
     host = next((member.host for member in members if member.number == node.ports.number), None)
     return max(1, sum(member.host == host and split_worker_name(member.name) is not None for member in members))

@@ -13,12 +13,12 @@ from quorate.base.limits import RECONNECT_DELAY_MAX_MS
 from quorate.node.store import Store
 
 WAIT_S: Final = (RECONNECT_DELAY_MAX_MS + 500) / 1000
-"""One pause of a dialer, and the handshake."""
+"""How long a starting node waits for its peers: one reconnect delay, and time for the handshake."""
 _POLL_S: Final = 0.01
 
 
 def awaited_peers(node: Store) -> list[int]:
-    """The other members of the node's region. None of them if no bucket can have fallbacks there."""
+    """Return the other members of the node's region, or an empty list if no bucket can use fallbacks there."""
     members = node.ring().members
     regions = [one.region for one in members if one.number == node.self_number()]
     near = [one.number for one in members if one.region in regions]
@@ -28,7 +28,7 @@ def awaited_peers(node: Store) -> list[int]:
 
 
 async def wait_for_peers(node: Store, stopping: asyncio.Event, wait_s: float = WAIT_S) -> None:
-    """Until they are reachable, the process is asked to stop, or `wait_s` have passed."""
+    """Wait until the node's peers are reachable, `stopping` is set, or `wait_s` have passed."""
     loop, peers = asyncio.get_running_loop(), awaited_peers(node)
     ends_s = loop.time() + wait_s
     while not all(map(node.reachable, peers)) and not stopping.is_set() and loop.time() < ends_s:  # noqa: ASYNC110

@@ -10,7 +10,7 @@ INTERVAL_S = 0.1
 
 
 class LoopLag:
-    """Asks ten times a second to be called, and notes how much later it is."""
+    """Sets a timer ten times a second, and records how late the event loop runs it."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.histogram = LatencyHistogram()

@@ -30,7 +30,7 @@ REQUEST_ID = "request_id"
 """The attribute of a log record that names the request (see `extra` in `logging`)."""
 
 FIELDS = "fields"
-"""The attribute with further fields, which a JSON line has as well."""
+"""The attribute of a log record that holds extra fields for the JSON format."""
 
 
 class LineWriter:
@@ -40,11 +40,12 @@ class LineWriter:
         self._rest = b""
         self.dropped = 0
         self._send: Callable[[bytes], int] = partial(os.write, descriptor)
-        with suppress(OSError):  # The descriptor is closed.
+        with suppress(OSError):  # Ignore a descriptor that is already closed.
             self._stop_blocking(descriptor)
 
     def _stop_blocking(self, descriptor: int) -> None:
-        """Other programs share the mode of a terminal or socket, so it is left as it is where possible."""
+        """Make writes non-blocking. Other programs share a terminal's or socket's mode, so avoid changing it if
+        possible."""
         mode = os.fstat(descriptor).st_mode
         if stat.S_ISSOCK(mode):
             own = socket.socket(fileno=os.dup(descriptor))
@@ -53,7 +54,8 @@ class LineWriter:
         elif os.isatty(descriptor):
             try:
                 terminal = os.open(os.ttyname(descriptor), os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
-            except OSError:  # It belongs to another user, or to a container's host.
+            # The terminal cannot be reopened, because it belongs to another user or to a container's host.
+            except OSError:
                 os.set_blocking(descriptor, False)
             else:
                 weakref.finalize(self, os.close, terminal).atexit = False
@@ -62,7 +64,7 @@ class LineWriter:
             os.set_blocking(descriptor, False)
 
     def write(self, line: bytes) -> None:
-        """Write `line` and a newline, or drop it whole."""
+        """Write `line` and a newline. If the output is blocked, drop the whole line."""
         if self._rest and not self._drain():
             self.dropped += 1
             return
@@ -73,7 +75,7 @@ class LineWriter:
         self._drain()
 
     def _drain(self) -> bool:
-        """Write what is left of the last line; True if nothing is."""
+        """Write the unsent rest of the previous line, and return True if all of it is now written."""
         while self._rest:
             try:
                 self._rest = self._rest[self._send(self._rest) :]
@@ -85,7 +87,7 @@ class LineWriter:
 
 
 class EventWriter:
-    """Events on stdout."""
+    """Writes events for a parent process to stdout, as JSON lines."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -96,7 +98,7 @@ class EventWriter:
 
 
 class LogHandler(logging.Handler):
-    """Log lines on stderr, as text or (`as_json`) as JSON objects."""
+    """Writes log records to stderr without blocking, as text or, with `as_json`, as JSON objects."""
 
     def __init__(self, name: str, as_json: bool = False) -> None:
         super().__init__()
@@ -108,7 +110,7 @@ class LogHandler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         try:
             self._lines.write(self._line(record).encode(errors="backslashreplace"))
-        except Exception:  # A log call must never be the end of a request.
+        except Exception:  # A failure to log must never fail a request.
             self.handleError(record)
 
     def _text_line(self, record: logging.LogRecord) -> str:
@@ -143,7 +145,7 @@ class LogHandler(logging.Handler):
 
 
 def log_name(name: str, attached: bool, log_format: str) -> str:
-    """The name for `set_up_logging`. The parent of attached nodes labels their text lines itself."""
+    """Return the node's name for log lines, or "" if its parent process adds the name to text lines itself."""
     return "" if attached and log_format == "text" else name
 
 

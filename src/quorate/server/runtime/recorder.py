@@ -1,4 +1,4 @@
-"""Keeps a node's last hour in memory for the console: figures at fixed times, and the recent lines of its log."""
+"""Keeps a node's last hour in memory for the dashboard: periodic measurements, and recent log lines."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from quorate.node.reports.command_log import CommandLog
 EVENT_CHARACTERS_MAX: Final = 500
 _FAILURES: Final = ("unavailable", "overloaded", "unknown")
 _NOT_EVENTS: Final = ("quorate.audit", "quorate.http", "quorate.dynamodb")
-"""Their lines are about single requests, and would displace all others."""
+"""Loggers that are not recorded, because they log single requests and would displace all other lines."""
 
 
 class _Totals(NamedTuple):
@@ -42,14 +42,14 @@ class _Events(logging.Handler):
             return
         try:
             text = record.getMessage()[:EVENT_CHARACTERS_MAX].encode(errors="backslashreplace").decode()
-        except Exception:  # A log call must never end a request.
+        except Exception:  # A failure to log must never fail a request.
             self.handleError(record)
         else:
             self.events.append(Event(int(record.created * 1000), record.levelname.lower(), text))
 
 
 class Recorder:
-    """Runs from its creation until `stop`."""
+    """Records measurements and log lines from its creation until `stop`."""
 
     def __init__(self, node: Node, log: CommandLog, last_backup: Callable[[], LastBackup | None]) -> None:
         self._node = node
@@ -71,7 +71,8 @@ class Recorder:
         return NodeHistory([point for point in self._points if point.unix_ms >= since_ms], events, self._last_backup())
 
     def _schedule(self) -> None:
-        """All nodes measure at the same times of the wall clock, so that their points can be added."""
+        """Schedule the next measurement. All nodes use the same wall-clock times, so that their figures can be
+        added."""
         now_ms = self._node.ports.clock.wall_ms()
         due_ms = (now_ms + STEP_MS + STEP_MS // 10) // STEP_MS * STEP_MS
         self._timer = self._node.ports.scheduler.call_later(due_ms - now_ms, lambda: self._step(due_ms))

@@ -49,7 +49,8 @@ def watch_stop(
             return
         rest.extend(read)
         *lines, last = rest.split(b"\n")
-        rest[:] = last[:LINE_BYTES_MAX]  # What is longer is no line of a parent's, and will not be taken for one.
+        # Truncate an overlong line, to bound the buffer. The parent never sends one, so it will be ignored as invalid.
+        rest[:] = last[:LINE_BYTES_MAX]
         for line in lines:
             on_line(bytes(line))
 

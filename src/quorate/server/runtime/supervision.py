@@ -17,7 +17,7 @@ from quorate.node.reports.local_control import LocalAction, LocalNodes, LocalRef
 
 QUESTIONS_MAX = 16
 TIMEOUT_MS = 8_000.0
-"""Longer than the supervisor takes for anything."""
+"""How long to wait for the supervisor's reply. It exceeds the time that any of its actions takes."""
 
 Reply = Callable[[LocalNodes | LocalRefusal], None]
 log = logging.getLogger("quorate.server")
@@ -33,8 +33,11 @@ class SupervisorLine(msgspec.Struct, frozen=True):
 
 
 class Supervision:
-    """Implements `node.reports.local_control.LocalControl` for the node `name`. `emit` is the event writer's; `cut_off`
-    cuts the node off from its peers (True), or ends that."""
+    """Implements `LocalControl` for the node `name`.
+
+    `emit` sends an event to the supervisor. `cut_off(True)` cuts the node's peer connections, and `cut_off(False)`
+    restores them.
+    """
 
     def __init__(
         self, name: str, emit: Callable[..., None], scheduler: Scheduler, cut_off: Callable[[bool], None]
@@ -56,7 +59,7 @@ class Supervision:
         self._ask(reply, node=node, action=action)
 
     def on_line(self, line: bytes) -> None:
-        """A line from the supervisor; what is none of its kind is logged and dropped."""
+        """Handle a line from the supervisor. An invalid line is logged and dropped."""
         try:
             said = msgspec.json.decode(line, type=SupervisorLine)
         except ValueError as error:

@@ -12,11 +12,11 @@ from quorate.node.node import Node
 
 CHECK_INTERVAL_S: Final = 0.1
 SLOW_TRANSFERS_AT: Final = 0.4
-"""Of the backlog at which RocksDB blocks. Transfers give way first."""
+"""At this share of the backlog that makes RocksDB block, the node slows down background transfers."""
 SLOW_DOWN_AT: Final = 0.55
-"""Clients' writes are refused as overloaded."""
+"""At this share of the backlog that makes RocksDB block, the node refuses clients' writes as overloaded."""
 FENCE_AT: Final = 0.75
-"""Writes from other nodes are refused too, and they keep hints."""
+"""At this share of the backlog, the node also refuses writes from other nodes, which store hints instead."""
 _REASON: Final = "the disk cannot keep up with the writes"
 
 log = logging.getLogger("quorate.storage")
@@ -33,7 +33,7 @@ def limit_writes(node: Node, backlog: float) -> None:
 
 
 async def follow_backlog(node: Node, backlog: Callable[[], float]) -> None:
-    """Run as a task while the store is open."""
+    """Throttle the node's writes according to `backlog()`. Run it as a task while the store is open."""
     while True:
         limit_writes(node, backlog())
         await asyncio.sleep(CHECK_INTERVAL_S)

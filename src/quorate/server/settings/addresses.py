@@ -11,7 +11,7 @@ LOOPBACK = "127.0.0.1"
 
 
 def parse_address(text: str, what: str = "an address") -> tuple[str, int]:
-    """(host, port) of `host:port` or `[v6]:port`; raises `StartupError` that names `what`."""
+    """Parse `host:port` or `[v6]:port` into host and port. Raises a `StartupError` that names the setting `what`."""
     try:
         return split_address(text)
     except CallerError as error:
@@ -19,7 +19,7 @@ def parse_address(text: str, what: str = "an address") -> tuple[str, int]:
 
 
 def is_loopback(host: str) -> bool:
-    """Can only this machine reach it? A name other than `localhost` may resolve to anything, so it counts as not."""
+    """True if only this machine can reach `host`. Names other than `localhost` count as reachable by others."""
     if host == "localhost":
         return True
     try:
@@ -29,7 +29,7 @@ def is_loopback(host: str) -> bool:
 
 
 def is_wildcard(host: str) -> bool:
-    """All interfaces (0.0.0.0 or ::). A node can listen there, but cannot advertise it."""
+    """True if `host` means all interfaces (0.0.0.0 or ::). A node can listen there, but cannot advertise it."""
     try:
         return ipaddress.ip_address(host).is_unspecified
     except ValueError:

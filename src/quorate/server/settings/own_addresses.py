@@ -28,10 +28,10 @@ PEER_PORT = 7601
 
 
 def settle_addresses(configuration: NodeConfiguration, is_new: bool) -> NodeConfiguration:
-    """`configuration` with the addresses that follow from this machine's entry in `peers`, or from `join`.
+    """Return `configuration` with the addresses that follow from this machine's entry in `peers`, or from `join`.
 
-    Raises `StartupError` if none of the entries, or more than one, is this machine. A member that `is_new` no more
-    keeps its last addresses instead: it may have joined later, or names cannot be resolved yet.
+    Raises `StartupError` unless exactly one entry is this machine. A node that is not new keeps its last addresses
+    instead, because it may have joined later, or names may not resolve yet.
     """
     if not configuration.peers:
         return _towards_members(configuration) if is_new and configuration.join else configuration
@@ -65,7 +65,8 @@ def _towards_members(configuration: NodeConfiguration) -> NodeConfiguration:
 
 
 def _reached_at(host: str, configuration: NodeConfiguration, listen: dict[str, str]) -> NodeConfiguration:
-    """`configuration` with these addresses. A node that listens on all interfaces advertises `host`."""
+    """Return `configuration` with the addresses in `listen`. A node that listens on all interfaces advertises
+    `host`."""
     settings = {f"{what}_listen": text for what, text in listen.items()}
     for what, text in listen.items():
         if text and not getattr(configuration, f"{what}_advertise"):
@@ -112,7 +113,7 @@ def _is_here(entry: str, peer_listen: str) -> bool:
 
 
 def is_this_machine(host: str) -> bool:
-    """Is `host` an address of this machine, or a name that resolves to one?"""
+    """True if `host` is an address of this machine, or a name that resolves to one."""
     return any(map(_is_own, _resolved(host)))
 
 
@@ -129,18 +130,19 @@ def _is_own(address: str) -> bool:
 
 
 def _source(address: str) -> str:
-    """This machine's address on the way to `address`; empty if there is no way."""
+    """Return the local IP address from which this machine would reach `address`, or "" if there is no route."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
         try:
-            probe.connect((address, 9))  # Sends nothing.
+            probe.connect((address, 9))  # Connecting a UDP socket only chooses a route, and sends nothing.
         except OSError:
             return ""
         return str(probe.getsockname()[0])
 
 
 def _listen_host(host: str) -> str:
-    """Where a node listens whose entry has this host."""
+    """Return the interface to listen on for an entry of `peers`: `host` if it is an IP address, or else all
+    interfaces."""
     try:
         ipaddress.ip_address(host)
     except ValueError:

@@ -33,11 +33,11 @@ APPLIED: Final = (
     "transfer_percent",
     "value_bytes_max",
 )
-"""Settings that change while the node runs."""
+"""The settings that can be changed while the node runs."""
 FILE_ONLY: Final = ("tls_optional",)
-"""Those of them that no client may change."""
+"""The changeable settings that only the configuration file may change, and clients may not."""
 LABELS: Final = ("host", "region", "weight", "zone")
-"""Settings that the ring has; see `labels`."""
+"""The settings that are stored in the ring, so that only an operator's command can change them."""
 
 log = logging.getLogger("quorate.server")
 
@@ -59,11 +59,11 @@ class Reloading:
         self._wanted = configuration
         """The settings in the file."""
         self.apply: list[Callable[[NodeConfiguration], None]] = []
-        """Called with what holds from now on."""
+        """Callbacks that receive the new configuration after each change."""
         self.read_files: list[Callable[[], None]] = []
-        """Called at each SIGHUP: files that the configuration names may have changed."""
+        """Callbacks for each SIGHUP, which reread files that the configuration names, such as certificates."""
         self.member: Callable[[], Member | None] = lambda: None
-        """This node, as the ring has it."""
+        """Returns this node's entry in the ring, or None if it is not a member."""
 
     def reload(self) -> None:
         """Read the file again, and apply what can be applied."""
@@ -90,7 +90,7 @@ class Reloading:
         self.check_labels()
 
     def settings(self) -> dict[str, str]:
-        """What can be changed by `set`, as it is now."""
+        """Return the current values of the settings that `set` can change."""
         return {name: _as_text(getattr(self._running, name)) for name in APPLIED if name not in FILE_ONLY}
 
     def set(self, changes: Mapping[str, str]) -> None:
@@ -136,9 +136,9 @@ def _as_text(value: object) -> str:
 
 
 def label_changes(configuration: NodeConfiguration, member: Member) -> list[tuple[str, str]]:
-    """(the configured values that differ from the ring, the command that changes the ring).
+    """Return pairs of a configured label that differs from the ring, and the command that would change the ring.
 
-    Values that are not configured never differ.
+    Labels that are not configured are ignored.
     """
     found = []
     places = {label: getattr(configuration, label) for label in ("host", "zone")}

@@ -1,6 +1,6 @@
-"""Read keys page by page, as the commands that rebuild them. The comparison reads both sides in this form.
+"""Reads keys page by page, as the commands that would rebuild them. The comparison reads both sides in this form.
 
-Rejected: DUMP and replication. Both need a parser for every version of RDB, and hosted services disable them.
+DUMP and replication are not used: they need a parser for every version of RDB, and hosted services disable them.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ _COLLECTION_TYPES = b"application/vnd.quorate."
 class Content(NamedTuple):
     key: bytes
     kind: Any
-    """The reply to TYPE."""
+    """The key's type, as the reply to TYPE names it."""
     expires_ms: int
-    """Unix milliseconds; 0: never."""
+    """When the key expires, in Unix milliseconds. 0 means never."""
     commands: Iterator[Command]
-    """There are none if the key does not exist. Raises `KeyRefused`."""
+    """The commands that rebuild the key, or none if it does not exist. Iterating may raise `KeyRefused`."""
 
 
 def read(shard: Shard, keys: list[bytes]) -> Iterator[Content]:
-    """The keys in Redis. Finish with each content before taking the next: then only one page is in memory."""
+    """Read `keys` from Redis. Consume each `Content` before taking the next, so that only one page is in memory."""
     server, room = shard.server, shard.health.check(shard.server)
     lifetime, now_ms = (b"PEXPIRETIME", 0) if shard.has_expiry_times else (b"PTTL", int(time.time() * 1000))
     heads = list(server.each((verb, key) for key in keys for verb in (b"TYPE", lifetime)))
@@ -48,7 +48,7 @@ def read(shard: Shard, keys: list[bytes]) -> Iterator[Content]:
 
 
 def read_copies(server: Server, kinds: dict[bytes, Any], keys: list[bytes]) -> Iterator[Content]:
-    """The keys in Quorate, which should have these `kinds`. Each command is a quorum read, so a string takes one."""
+    """Read `keys` from Quorate, assuming that they have the types in `kinds`, which saves a quorum read for each."""
     replies = server.each(command for key in keys for command in _reads_of_copy(kinds[key], key))
     for key in keys:
         kind, reply = kinds[key], next(replies)
@@ -61,7 +61,7 @@ def read_copies(server: Server, kinds: dict[bytes, Any], keys: list[bytes]) -> I
 
 
 def _plan_of_copy(kind: Any) -> Plan:
-    """A node bounds its own replies."""
+    """Plan how to read a key from Quorate. It needs no measuring, because a node limits its own replies."""
     return Plan(Pace(first_count(kind)))
 
 
@@ -148,7 +148,7 @@ def _elements_after(key: bytes, done: int, _last: Any, count: int) -> Command:
 
 
 def _writes(verb: bytes, key: bytes, words: list[bytes]) -> Iterator[Command]:
-    """Commands that add these members, each within the limits of one write."""
+    """Yield commands that add the members in `words` to `key`, each within the limits of one write."""
     width = _WORDS_OF_MEMBER[verb]
     count = len(words) // width
     if count > COUNT_MAX or (count > 1 and sum(map(len, words)) > PAGE_BYTES):
@@ -160,7 +160,7 @@ def _writes(verb: bytes, key: bytes, words: list[bytes]) -> Iterator[Command]:
 
 
 def digest(content: Content) -> int:
-    """The same for equal contents, whatever their pages and the order of their members."""
+    """Hash a key's content, independently of its division into pages and the order of its members."""
     total = position = 0
     for command in content.commands:
         verb = command[0]

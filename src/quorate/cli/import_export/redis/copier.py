@@ -21,7 +21,7 @@ from quorate.cli.import_export.redis.source import Shard
 WRITE_BYTES_MAX = 2 * MIB
 WRITE_COMMANDS_MAX = 512
 KEY_WORDS_MAX = 1_000
-"""Of the commands on one key that are sent together. They wait for each other at the node, within one time limit."""
+"""The most arguments in the pipelined commands for one key. The node runs them in order, within one time limit."""
 ESTIMATED_EXPIRY_ERROR_MS = 2_000
 _DATABASE_PREFIXES = tuple(name + b":" for name in BUCKETS.values())
 T = TypeVar("T")
@@ -30,12 +30,13 @@ T = TypeVar("T")
 class Summary(NamedTuple):
     kind: Any
     digest: int | None
-    """None: the key cannot be read."""
+    """The hash of the key's content, or None if the key cannot be read."""
     expires_ms: int
 
 
 class Copier:
-    """From one shard to the same database of the cluster. Raises `Unavailable` after `patience_s` without progress."""
+    """Copies keys from one shard to the same database in Quorate. Raises `Unavailable` after `patience_s` without
+    progress."""
 
     def __init__(self, shard: Shard, target: Server, patience_s: float) -> None:
         self._shard = shard
@@ -50,7 +51,8 @@ class Copier:
         return following.decode(), list(dict.fromkeys(keys))
 
     def copy(self, keys: list[bytes], persist: bool = False) -> dict[bytes, str]:
-        """Returns the keys that were refused, with the reasons. `persist` overrides a bucket's `ttl`."""
+        """Copy `keys`, and return the reason for each refused key. With `persist`, the bucket's `ttl` is not
+        applied."""
         reasons = self._patiently(keys, partial(self._copy, persist))
         return {key: reason for key, reason in reasons.items() if reason}
 
@@ -65,11 +67,11 @@ class Copier:
         exists = self._patiently(keys, partial(_ask_each, self._shard.server, b"EXISTS"))
         gone = [key for key in exists if not exists[key] and not self._collides(key)]
         if gone:
-            self.check_source()  # Redis may have evicted them.
+            self.check_source()  # Check before deleting: the keys may be missing because Redis has evicted them.
         return sum(self._patiently(gone, partial(_ask_each, self._target, b"DEL")).values())
 
     def check_source(self) -> None:
-        """Raises as `Health.check` does."""
+        """Raise an error if Redis is evicting keys, or has lost its primary (see `Health.check`)."""
 
         def step(_: list[bytes], found: dict[bytes, Room]) -> None:
             found[b""] = self._shard.health.check(self._shard.server)
@@ -97,7 +99,7 @@ class Copier:
             writes.flush()
         finally:
             reasons.update(dict.fromkeys(writes.stored, ""))
-        # No part of a refused key stays.
+        # Delete refused keys that were partly written, so that no partial copy remains.
         partial_keys = [key for key in writes.refused if key in writes.begun]
         _ask_each(self._target, b"DEL", partial_keys, {})
         reasons.update(writes.refused)
@@ -132,7 +134,7 @@ def _ask_each(server: Server, verb: bytes, keys: list[bytes], results: dict[byte
     for key, reply in zip(keys, server.each((verb, key) for key in keys), strict=True):
         try:
             results[key] = server.checked(reply)
-        except KeyRefused:  # The name is too long, or the bucket is read-only.
+        except KeyRefused:  # Quorate has refused the key: its name is too long, or its bucket is read-only.
             results[key] = int(verb == b"EXISTS")
 
 
@@ -142,7 +144,7 @@ def _summarise(
     for content in read(keys):
         try:
             digest = contents.digest(content)
-        except KeyRefused:  # The next copy reports the reason.
+        except KeyRefused:  # Ignore the refusal here: copying the key again will report the reason.
             digest = None
         results[content.key] = Summary(content.kind, digest, content.expires_ms)
 
@@ -168,7 +170,7 @@ def _replacing(content: Content, persist: bool) -> Iterator[Command]:
 
 
 class _Writes:
-    """A bounded pipeline of writes, and what became of their keys. Commands on one key take effect in order."""
+    """Pipelines a bounded number of writes, and records which keys failed. Commands on one key take effect in order."""
 
     def __init__(self, target: Server) -> None:
         self._target = target
@@ -205,7 +207,8 @@ class _Writes:
                 self._target.checked(reply)
                 self.begun.add(key)
             except KeyRefused as error:
-                if key not in self._failed:  # After a failure, later commands may be refused because of it.
+                # Keep only a key's first failure, because it may be the cause of later refusals.
+                if key not in self._failed:
                     self.refused[key] = str(error)
                 self._failed.add(key)
             except Unavailable as error:

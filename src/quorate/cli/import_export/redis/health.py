@@ -21,26 +21,29 @@ from quorate.cli.import_export.redis.servers import Info, Server
 FREE_BYTES_MIN = 512 * KIB
 PAGE_BYTES_MIN = 32 * KIB
 HEARTBEAT_WAIT_S_MIN = 15.0
-"""An idle primary pings its replicas every 10 seconds by default."""
+"""The shortest wait for a replica to hear from its primary, which sends a ping every 10 seconds by default."""
 
 
 class Room(NamedTuple):
-    """How much the import may ask of a Redis."""
+    """The limits on reply sizes that keep a Redis within its `maxmemory`."""
 
     page_bytes: int = PAGE_BYTES
-    """The most that the replies in flight on one connection should take."""
+    """The most bytes that the replies in flight on one connection should have."""
     element_bytes_max: float = inf
     """Reading a larger string or member could make Redis evict keys."""
 
 
 class Health:
-    """Watches one Redis process. `info` is its state before the import."""
+    """Watches one Redis process for evictions and broken replication. `info` is its INFO before the import."""
 
     def __init__(self, info: Info) -> None:
         self._evicted = int(info.get("evicted_keys", 0))
 
     def check(self, server: Server) -> Room:
-        """Raises `CallerError` if Redis evicts keys or is about to, and `Unavailable` if it has lost its primary."""
+        """Return the current limits for requests to `server`.
+
+        Raises `CallerError` if Redis evicts keys or is about to, and `Unavailable` if it has lost its primary.
+        """
         info = server.info()
         _check_link(server, info)
         limit = int(info.get("maxmemory", 0))

@@ -14,7 +14,7 @@ _DENSE, _SPARSE = b"HYLL\0\0\0\0", b"HYLL\1\0\0\0"
 
 
 def registers_in(value: bytes) -> bytes | None:
-    """One byte for each register. None if `value` is an ordinary string."""
+    """Decode a Redis HyperLogLog into one byte for each register. Return None if `value` is an ordinary string."""
     if value.startswith(_DENSE) and len(value) == _HEADER_BYTES + REGISTERS * 6 // 8:
         words = (int.from_bytes(value[at : at + 3], "little") for at in range(_HEADER_BYTES, len(value), 3))
         registers = bytes(word >> shift & 63 for word in words for shift in (0, 6, 12, 18))
@@ -26,7 +26,10 @@ def registers_in(value: bytes) -> bytes | None:
 
 
 def _expanded(runs: bytes) -> bytes:
-    """Runs are 00llllll or 01llllll llllllll for zeros, and 1vvvvvll for a value. All fields count from 1."""
+    """Expand Redis's sparse encoding into one byte for each register.
+
+    A run of zeros is 00llllll or 01llllll llllllll, and a run of a value is 1vvvvvll. All fields count from 1.
+    """
     registers, codes = bytearray(), iter(runs)
     for code in codes:
         if code & 0x80:

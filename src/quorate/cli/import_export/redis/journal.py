@@ -27,13 +27,14 @@ class Position(msgspec.Struct):
     run_ids: list[str]
     database: int | None
     cursors: dict[str, str | None] = {}
-    """By shard. None: it is copied."""
+    """The SCAN cursor of each shard, or None once the shard is copied."""
     copied: int = 0
     names_bytes: int = 0
 
 
 class Journal:
-    """Raises `CallerError` if `path` belongs to another import, or cannot be written."""
+    """Records the progress of an import from Redis. Raises `CallerError` if `path` is unwritable or another
+    import's."""
 
     def __init__(self, path: Path, wanted: Position, restart: bool) -> None:
         try:
@@ -49,7 +50,7 @@ class Journal:
         self.save()
 
     def save(self, database: int = 0, keys: list[bytes] | None = None) -> None:
-        """Make the position durable, and add `keys` to the names."""
+        """Write the cursors to disk, and append `keys` to the list of copied keys."""
         try:
             self._names.touch(mode=0o600)
             with self._names.open("ab") as file:
@@ -66,7 +67,7 @@ class Journal:
             ) from None
 
     def names(self, count: int) -> Iterator[tuple[int, list[bytes]]]:
-        """(database, keys) in batches of at most `count`."""
+        """Yield the copied keys as (database, keys), in batches of at most `count`."""
         with self._names.open() as file:
             for database, rows in groupby((line.split(" ") for line in file), itemgetter(0)):
                 while batch := list(islice(rows, count)):

@@ -39,7 +39,7 @@ from quorate.server.directory.json_files import reason
 from quorate.server.settings.addresses import parse_address
 
 KEYS_PER_REQUEST = 4
-"""Keys of a batch for each request that --batch allows."""
+"""A batch has this many keys for each concurrent request that --batch allows."""
 STILL_DIFFERS = "the key differs after it was copied again. Stop the clients that write it, and run the import again"
 
 
@@ -47,7 +47,7 @@ class Result(msgspec.Struct):
     imported: int = 0
     compared: int = 0
     updated: int = 0
-    """Keys that the comparison copied again."""
+    """The number of keys that differed in the comparison, and were copied again."""
     deleted: int = 0
     rejected: int = 0
     rejects_file: str | None = None
@@ -92,7 +92,7 @@ async def _cluster_id(settings: Settings) -> str:
 
 
 def _target(settings: Settings, database: int) -> Server:
-    """An ordinary Redis connection, so that names mean what they will mean to the application."""
+    """Connect to Quorate as an ordinary Redis client, so that key names mean what they will mean to the application."""
     addresses = cycle([each.strip() for each in settings.node.split(",")])
 
     def connect() -> socket.socket:

@@ -14,11 +14,12 @@ COUNT_MAX = 500
 PAGE_BYTES = MIB
 
 Request = Callable[[int, Any, int], Command]
-"""The command for a page, from the number of elements so far, the last of them (or None), and the number wanted."""
+"""Builds the command for the next page from the number of elements read, the last element and the page size."""
 
 
 class Pace:
-    """Chooses `count`, the number of elements to request next, from the last page and from what is left to read.
+    """Chooses `count`, the number of elements in the next page, from the size of the last page and what is left to
+    read.
 
     `length` and `size_bytes` describe the whole collection, if they are known.
     """
@@ -34,7 +35,8 @@ class Pace:
         self._page_bytes = page_bytes
         self._left, self._left_bytes = length, size_bytes
         self._count_max = count_max
-        self.count = count if size_bytes <= page_bytes else 1  # The first elements may be the large ones.
+        # Start a large collection with one element, because the first elements may be the large ones.
+        self.count = count if size_bytes <= page_bytes else 1
 
     def received(self, elements: int, page: Any) -> None:
         size_bytes = _size_of(page)
@@ -47,7 +49,8 @@ class Pace:
 
 
 def pages(server: Server, reply: Any, request: Request, pace: Pace) -> Iterator[list[Any]]:
-    """The pages of a list or stream. `reply` is that to `request(0, None, pace.count)`. Raises as `Server.checked`."""
+    """Yield the pages of a list or stream, beginning with `reply`, the first page. Raises the errors of
+    `Server.checked`."""
     done, last = 0, None
     while True:
         if pace.count > 1 and isinstance(reply, Exception) and TOO_MUCH in str(reply):

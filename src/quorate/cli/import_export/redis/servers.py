@@ -16,26 +16,25 @@ from quorate.server.directory.json_files import reason
 Command = Sequence[bytes]
 Info = dict[str, str]
 READ_WINDOW_BYTES = 32 * 1024
-"""Commands with large replies must fit the socket's buffer, since a node stops reading until its replies are read."""
+"""The most bytes of pipelined reads. They must fit the socket's buffer, or both sides could block on writing."""
 REPLY_TIMEOUT_S = 90.0
 _RECEIVE_BYTES = 256 * 1024
-_pack: Callable[[Any], bytes] = hiredis.pack_command  # Its stub allows only one word.
+# The alias has a wider type, because hiredis's type stub allows only commands of one word.
+_pack: Callable[[Any], bytes] = hiredis.pack_command
 _TEMPORARY = ("LOADING", "BUSY", "TRYAGAIN", "CLUSTERDOWN", "MASTERDOWN")
 RESHARDED = "slots of the Redis Cluster have moved. When the resharding is complete, run the same command again"
 RESTARTED = "Check that it still has its data, and start over with --restart"
 
 
 class KeyRefused(CallerError):
-    """One key cannot be copied. The others can."""
+    """One key cannot be copied, but the import can continue with the others."""
 
 
 class Server:
-    """Has two connections, so that `call` can fetch more of a key while `each` is still receiving other keys.
+    """A RESP server with two connections, so that `call` can fetch more of a key while `each` is receiving other keys.
 
-    With a `run_id`, it connects to that process only. In another, the cursors would skip keys. And if a Redis has
-    restarted without its data, the import would delete the only copy.
-
-    `advice` is shown if the server accepts a connection, and ends it without a reply.
+    With a `run_id`, it refuses to reconnect to a restarted server: its cursors would skip keys, and if it has lost its
+    data, the import would delete the only copy. `advice` is shown if the server closes a connection without a reply.
     """
 
     def __init__(
@@ -55,16 +54,17 @@ class Server:
         self._open: dict[str, tuple[socket.socket, hiredis.Reader]] = {}
 
     def call(self, *words: bytes) -> Any:
-        """Raises as `checked` does."""
+        """Send one command, and return its reply. An error reply is raised, as in `checked`."""
         return self.checked(self.ask(*words))
 
     def ask(self, *words: bytes) -> Any:
-        """The reply, which may be an error."""
+        """Send one command, and return its reply, even if that is an error."""
         (reply,) = self._exchange("single", encode(words), 1)
         return reply
 
     def each(self, commands: Iterable[Command], window_bytes: int = READ_WINDOW_BYTES) -> Iterator[Any]:
-        """The replies, including errors, as they arrive. After an exception, `close` drops those that are left."""
+        """Pipeline `commands`, and yield their replies, including errors. After an exception, call `close` to drop the
+        rest."""
         window, count = bytearray(), 0
         for command in commands:
             window += encode(command)
@@ -76,7 +76,8 @@ class Server:
             yield from self._exchange("pipeline", window, count)
 
     def each_within(self, requests: Iterable[tuple[Command, int]], reply_bytes_max: int) -> Iterator[Any]:
-        """As `each`, for (command, size of its reply). At most `reply_bytes_max`, or one reply, is in flight."""
+        """Pipeline pairs of a command and its expected reply size, with at most `reply_bytes_max` or one reply in
+        flight."""
         commands, total_bytes = list[Command](), 0
         for command, reply_bytes in requests:
             if total_bytes + reply_bytes > reply_bytes_max:
@@ -91,13 +92,14 @@ class Server:
         return dict(line.split(":", 1) for line in lines if ":" in line)
 
     def checked(self, reply: Any) -> Any:
-        """Raises `KeyRefused`, `Unavailable` if a retry may help, or another error that ends the import."""
+        """Return `reply` unless it is an error. Raises `KeyRefused`, `Unavailable` if a retry may help, or a fatal
+        error."""
         if isinstance(reply, hiredis.ReplyError):
             raise self._error(str(reply))
         return reply
 
     def close(self) -> None:
-        """The next command connects again."""
+        """Close both connections. The next command connects again."""
         while self._open:
             self._open.popitem()[1][0].close()
 
@@ -143,7 +145,7 @@ class Server:
             try:
                 self.checked(reply)
             except KeyRefused as error:
-                # The reply to an unknown command repeats its arguments, which are the password here.
+                # Cut off the arguments that Redis echoes for an unknown command, because they are the password here.
                 cause = str(error).partition(", with args")[0]
                 raise CallerError(f"{self.name} refuses {command[0].decode()}: {cause}") from None
         if self._run_id:

@@ -11,26 +11,27 @@ from quorate.cli.import_export.redis.servers import Command, Server
 
 _LENGTHS = {b"hash": b"HLEN", b"set": b"SCARD", b"zset": b"ZCARD", b"list": b"LLEN", b"stream": b"XLEN"}
 _SAMPLES = b"10000"
-"""Redis measures this many elements of a collection, and estimates the rest. All of them could block it for long."""
+"""MEMORY USAGE measures this many elements and estimates the rest. Measuring all could block Redis for long."""
 
 
 class Plan(NamedTuple):
-    """How to read one key."""
+    """How to read one key from Redis within its memory limits."""
 
     pace: Pace
     reply_bytes: int = 0
-    """The most that the first reply can take."""
+    """The largest possible size of the first reply."""
     refusal: str = ""
-    """Why the key must not be read."""
+    """Why the key cannot be read safely, or empty if it can."""
 
 
 def first_count(kind: Any) -> int:
-    """A node refuses a range of a list or stream that is too large, but shortens the page of a scan."""
+    """Return the first page size for a type. Quorate refuses a list or stream range that is too large, but shortens
+    scans."""
     return FIRST_COUNT if kind in (b"list", b"stream") else COUNT_MAX
 
 
 def plans(server: Server, kinds: dict[bytes, Any], room: Room) -> dict[bytes, Plan]:
-    """A plan for each key. `kinds` has the replies to TYPE."""
+    """Measure the keys in `kinds`, which maps them to their types, and return a plan for reading each."""
     questions = {key: _questions(kind, key) for key, kind in kinds.items()}
     replies = iter(list(server.each(command for commands in questions.values() for command in commands)))
     return {key: _plan(kinds[key], [next(replies) for _ in commands], room) for key, commands in questions.items()}

@@ -22,7 +22,7 @@ PORT_DEFAULT = 6379
 CONNECT_TIMEOUT_S = 5.0
 Address = tuple[str, int]
 _HASHES_WITH_LIFETIMES = ("subexpiry", "keys_with_volatile_items")
-"""The number of hashes whose fields expire, in the INFO of Redis and of Valkey."""
+"""The INFO fields in which Redis and Valkey count the hashes whose fields expire."""
 _MAY_NEED_TLS = "If this port needs TLS, use rediss://"
 _MAY_NEED_CERTIFICATE = "If Redis asks for a client certificate, give one with --redis-certificate and --redis-key"
 
@@ -36,12 +36,13 @@ class Shard(NamedTuple):
     health: Health
     keys: int
     has_expiry_times: bool
-    """Before Redis 7, a server reports only how long a key has left."""
+    """True if the server has PEXPIRETIME. Before Redis 7, it reports only a key's remaining time."""
     has_field_lifetimes: bool
 
 
 class Source:
-    """Raises `CallerError` if the URL is wrong, and `Unavailable` if a primary does not answer."""
+    """The Redis or Redis Cluster at a URL. Raises `CallerError` for a bad URL, and `Unavailable` if a primary is
+    down."""
 
     def __init__(self, url: str, tls: RedisTls) -> None:
         try:
@@ -64,13 +65,14 @@ class Source:
         self._login: list[Command] = [(b"AUTH", *user, password)] if password else []
         self.slots = self.read_slots()
         self.run_ids: list[str] = []
-        """They change when a primary restarts or is replaced, and its cursors are then invalid."""
+        """The run id of each primary. It changes when a primary restarts or is replaced, which invalidates its
+        cursors."""
         self.shards: list[Shard] = []
         for address in sorted({address for *_, address in self.slots}) or [self.address]:
             self._add_shards(address)
 
     def read_slots(self) -> list[tuple[int, int, Address]]:
-        """(first, last, primary) of each range of slots. Empty unless it is a Redis Cluster."""
+        """Return the first slot, last slot and primary of each slot range. The list is empty without Redis Cluster."""
         with closing(self._server(self.address, 0)) as server:
             _refuse_quorate(server)
             info = server.info()
@@ -90,7 +92,7 @@ class Source:
         return next(shard for shard in self.shards if (shard.address, shard.database) == (address, database))
 
     def used_databases(self) -> set[tuple[Address, int]]:
-        """The databases that have keys now, with their primaries."""
+        """Return the primary and number of each database that has keys now."""
         used: set[tuple[Address, int]] = set()
         for address in {shard.address for shard in self.shards}:
             with closing(self._server(address, 0)) as server:
@@ -138,7 +140,7 @@ class Source:
             ) from None
         except OSError as error:
             if "ALERT" in (getattr(error, "reason", None) or ""):
-                raise  # `Server` explains these, because they can also arrive later.
+                raise  # `Server` explains these errors itself, because they can also occur after connecting.
             raise Unavailable(
                 f"{_name(address)} did not complete the TLS handshake ({error}). If this port has no TLS, use redis://"
             ) from None
@@ -153,7 +155,7 @@ def _used_databases(info: Info) -> set[int]:
 
 
 def _refuse_quorate(server: Server) -> None:
-    """A copy of a cluster onto itself would delete each key before it has read it."""
+    """Refuse a source that is itself Quorate. Copying a cluster onto itself would delete each key before reading it."""
     try:
         server.call(b"KV.CLUSTER")
     except (KeyRefused, Forbidden):

@@ -21,7 +21,10 @@ def first_page(key: bytes, count: int) -> Command:
 
 
 def commands(server: Server, key: bytes, page: Any, pace: Pace) -> Iterator[Command]:
-    """An entry can be pending after it was deleted. XCLAIM needs the entry, so a stand-in is added and deleted."""
+    """Yield the commands that rebuild the stream `key`, whose first page of entries is `page`.
+
+    A deleted entry can still be pending. XCLAIM needs the entry, so a placeholder is added and then deleted.
+    """
     groups = [_fields(row) for row in server.call(b"XINFO", b"GROUPS", key)]
     entry_pages = pages(server, page, partial(_entries_after, key), pace)
     entries = ((_number(row[0]), row[1]) for rows in entry_pages for row in rows)
@@ -47,7 +50,7 @@ def commands(server: Server, key: bytes, page: Any, pace: Pace) -> Iterator[Comm
 
 
 def compared(command: Command) -> Command:
-    """Without the times and statistics, which two servers report differently."""
+    """Return `command` without the times and statistics that two servers report differently, for the comparison."""
     return command[: {b"XCLAIM": 8, b"XGROUP": 5, b"XSETID": 3}.get(command[0])]
 
 
