@@ -59,7 +59,6 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import StagedRing
 from quorate.dynamo.versions.record_types import Record
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.dispatch import Handler
 from quorate.net.waits import run
 from quorate.node import messages
@@ -102,6 +101,7 @@ from quorate.node.reports.repair_on_demand import Repair
 from quorate.node.reports.staleness.service import Staleness
 from quorate.node.restore.block_writes import BlockWrites
 from quorate.node.restore.restoring import Restoring
+from quorate.node.storage import NodeStorage
 from quorate.node.store import NO_REMEDY, Admin, HistoryBounds, KeysPage, KeysRequest, MembershipChange, Remedy
 from quorate.node.tombstones.collector import TombstoneCollector
 from quorate.node.tombstones.held_keys import HeldKeys
@@ -146,7 +146,7 @@ class Node:
         self.view = view = rings.view
         self.peers = peers = Peers(ports, read_only_mode, view)
         self.load = load = Load(ports, peers)
-        self.storage = storage = Storage(ports, read_only_mode, view, load.background, self.on_disk_failed)
+        self.storage = storage = NodeStorage(ports, read_only_mode, view, load.background, self.on_disk_failed)
         self.bootstrap = bootstrap = Bootstrap(ports, view, peers, storage)
         self.on_message: Callable[[int, messages.Message, float], None] = peers.dispatch.deliver
         """`PeerHandler.on_message`, without a step in between."""

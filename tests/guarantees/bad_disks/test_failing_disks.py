@@ -21,11 +21,11 @@ from quorate.base.failure import Failure
 from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.quorum.requests import PutResult
-from quorate.dynamo.versions.storage import Storage
 from quorate.node.batches.messages import WriteBatch
 from quorate.node.membership.current_ring import LEDGER_KEY
 from quorate.node.messages import Message
 from quorate.node.node import Node
+from quorate.node.storage import NodeStorage
 from quorate.node.store import Admin
 from quorate.server.directory import json_files
 from tests.conftest import Cluster as RealCluster
@@ -113,7 +113,7 @@ def test_a_read_is_answered_although_its_repair_fails(monkeypatch: pytest.Monkey
 
     cluster = FirstMissesWrites("r=3")
     cluster.put(cluster.second, b"{k}0", b"new")
-    monkeypatch.setattr(Storage, "merge", fail)
+    monkeypatch.setattr(NodeStorage, "merge", fail)
     assert cluster.call(cluster.first, on_numbered_key(0, "GET @")) == b"new"
     assert cluster.counter("records_not_repaired") == 1
 

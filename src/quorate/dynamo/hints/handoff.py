@@ -32,11 +32,11 @@ from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
 from quorate.node.consensus.registers import trace_in
 from quorate.node.messages import Message
 from quorate.node.regions.messages import FarWrite
+from quorate.node.storage import NodeStorage
 
 log = logging.getLogger(__name__)
 
@@ -88,7 +88,7 @@ class Handoff:
         view: ClusterView,
         peers: Peers,
         load: Load,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
     ) -> None:
         self._ports = ports

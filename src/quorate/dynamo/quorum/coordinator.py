@@ -40,7 +40,6 @@ from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
 from quorate.dynamo.versions.new_versions import FirstRound
 from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record
 from quorate.dynamo.versions.records import Previous
-from quorate.dynamo.versions.storage import Storage
 from quorate.dynamo.versions.write_rules import HEALTHY
 from quorate.net.messages import NO_PREVIOUS
 from quorate.net.waits import run
@@ -77,6 +76,7 @@ from quorate.node.restore.write_holds import WriteHolds
 from quorate.node.retries import ended_retries, repeat_reads, repeats
 from quorate.node.retries.late_attempts import LateAttempts
 from quorate.node.retries.retention import has_long_list
+from quorate.node.storage import NodeStorage
 from quorate.node.store import ExpiryRequest
 from quorate.node.tombstones.witnesses import Witnesses, witnesses_of
 from quorate.node.transactions.lock_table import LockTable
@@ -205,7 +205,7 @@ class Coordinator:
         peers: Peers,
         load: Load,
         rings: CurrentRing,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
     ) -> None:
         self.ports = ports

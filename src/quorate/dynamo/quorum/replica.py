@@ -40,7 +40,6 @@ from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
 from quorate.dynamo.versions.record import Record, decode_record, encode_record, record_of_peer
 from quorate.dynamo.versions.records import CommitCallback
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.dispatch import Handler
 from quorate.net.messages import Status
 from quorate.node.buckets.bucket_ranges import live_records
@@ -56,6 +55,7 @@ from quorate.node.pages.messages import PagesPush
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.replica.conflicts import Contests
 from quorate.node.retries.deduplication import attempts_in_doubt
+from quorate.node.storage import NodeStorage
 from quorate.storage.envelope import digest_of, unpack
 
 _OK: Final = int(Status.OK)
@@ -95,7 +95,7 @@ class Replica:
         read_only_mode: ReadOnlyMode,
         view: ClusterView,
         rings: CurrentRing,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
         is_usable: Callable[[int], bool],
     ) -> None:

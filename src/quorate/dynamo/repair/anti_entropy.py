@@ -22,9 +22,9 @@ from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.repair.damage import Damage
 from quorate.dynamo.repair.exchange import Exchange, ExchangeFigures, PartitionFigures
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.waits import Wait, pause, run
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
+from quorate.node.storage import NodeStorage
 
 log = logging.getLogger(__name__)
 
@@ -66,7 +66,7 @@ class AntiEntropy:
         view: ClusterView,
         peers: Peers,
         load: Load,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
         plan_bootstrap: PlanBootstrap,
         delivers_to: Callable[[int], bool],

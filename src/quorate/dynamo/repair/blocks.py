@@ -1,7 +1,7 @@
 """Stores a block of records from another node, with one look-up, one batch and one fsync.
 
 A plain record whose key is absent here needs no merge, and is stored as it came. It bypasses the cache, which holds no
-absent keys. All other records go through `Storage.merge`, a few in each step: those whose key exists, registers,
+absent keys. All other records go through `NodeStorage.merge`, a few in each step: those whose key exists, registers,
 collections, and every record while a bucket has an index.
 
 Invariant: nothing else runs between the look-up and the writes that rely on it, so no client's write is overwritten.
@@ -17,7 +17,7 @@ from quorate.base.limits import EXCHANGE_RECORDS_MAX
 from quorate.base.steps import Wait
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import record_of_peer
-from quorate.dynamo.versions.storage import Storage
+from quorate.node.storage import NodeStorage
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import digest_of, pack
 
@@ -30,7 +30,7 @@ Block = Sequence[tuple[bytes, bytes]]
 class BlockMerge:
     """One block on its way into the store."""
 
-    def __init__(self, view: ClusterView, storage: Storage, block: Block) -> None:
+    def __init__(self, view: ClusterView, storage: NodeStorage, block: Block) -> None:
         self._view = view
         self._storage = storage
         self._block = block

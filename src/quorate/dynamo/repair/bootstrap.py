@@ -47,9 +47,9 @@ from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, Witness
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
 from quorate.node.membership.plans.advance import sources_awaited
 from quorate.node.peers.messages import StoreState
+from quorate.node.storage import NodeStorage
 from quorate.storage.documents import opened, sealed
 
 log = logging.getLogger(__name__)
@@ -69,7 +69,7 @@ TOLD_INTERVAL_MS = 50.0
 class Bootstrap:
     """`partitions` and `owing` are empty in a healthy node: that is all that the hot path looks at."""
 
-    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, storage: Storage) -> None:
+    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, storage: NodeStorage) -> None:
         self._ports = ports
         self._view = view
         self._peers = peers

@@ -17,7 +17,7 @@ import logging
 
 from quorate.base.node_ports import Ports
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
+from quorate.node.storage import NodeStorage
 
 log = logging.getLogger(__name__)
 
@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 class Damage:
     """The damaged records of this node, and with whom it has been compared without them."""
 
-    def __init__(self, ports: Ports, view: ClusterView, storage: Storage) -> None:
+    def __init__(self, ports: Ports, view: ClusterView, storage: NodeStorage) -> None:
         self._ports = ports
         self._view = view
         self._storage = storage

@@ -61,11 +61,11 @@ from quorate.dynamo.repair.messages import (
 from quorate.dynamo.repair.reconcile import Entry, bounds_of_bucket
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import decode_record
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, answer, pause, run, together
 from quorate.node.messages import Message
 from quorate.node.pages.layout import may_be_paged
+from quorate.node.storage import NodeStorage
 
 log = logging.getLogger(__name__)
 
@@ -172,7 +172,7 @@ class Exchange:
         view: ClusterView,
         peers: Peers,
         load: Load,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
         peer: int,
         on_compared: Callable[[int, PartitionFigures], None],

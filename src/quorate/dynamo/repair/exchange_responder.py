@@ -41,12 +41,12 @@ from quorate.dynamo.repair.messages import (
 )
 from quorate.dynamo.repair.reconcile import Comparison, check_listing
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
 from quorate.net.waits import admission, run
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
 from quorate.node.pages.layout import may_be_paged
+from quorate.node.storage import NodeStorage
 
 log = logging.getLogger(__name__)
 
@@ -63,7 +63,7 @@ class ExchangeResponder:
         view: ClusterView,
         load: Load,
         rings: CurrentRing,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
         plan_bootstrap: PlanBootstrap,
         delivers_to: Callable[[int], bool],

@@ -23,8 +23,8 @@ from quorate.base.ports import Space
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.repair.merkle import leaf_of
 from quorate.dynamo.repair.reconcile import range_of_partition
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.waits import admission, pause
+from quorate.node.storage import NodeStorage
 from quorate.storage.envelope import unpack
 
 See = Callable[[bytes, int, bytes], bool]
@@ -37,7 +37,7 @@ class LeafScan:
     __slots__ = ("_fills", "_leaves", "_load", "_n", "_partition", "_ports", "_storage")
 
     def __init__(
-        self, ports: Ports, load: Load, storage: Storage, n: int, partition: int, leaves: Sequence[int], fills: bool
+        self, ports: Ports, load: Load, storage: NodeStorage, n: int, partition: int, leaves: Sequence[int], fills: bool
     ) -> None:
         """`fills`: the scan is part of a transfer, and not of other background work. Empty `leaves` then mean all."""
         self._ports = ports

@@ -16,10 +16,10 @@ from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
 from quorate.dynamo.quorum.messages import FLAG_FSYNC, FLAG_REGISTER, Read, Write
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.dispatch import Dispatch, Handler
 from quorate.net.messages import Status
 from quorate.node.batches.messages import ReadBatch, ReadBatchReply, WriteBatch, WriteBatchReply
+from quorate.node.storage import NodeStorage
 
 _OK: Final = int(Status.OK)
 _FENCED: Final = int(Status.FENCED)
@@ -34,7 +34,7 @@ class BatchReplica:
         read_only_mode: ReadOnlyMode,
         view: ClusterView,
         dispatch: Dispatch,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
     ) -> None:
         self._send = ports.transport.send

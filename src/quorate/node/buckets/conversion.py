@@ -36,7 +36,6 @@ from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.dynamo.versions.record_types import Pending
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, answer, answers, pause, run, together
 from quorate.node.buckets.conversion_rules import revives_elements, settled
@@ -47,6 +46,7 @@ from quorate.node.membership.plans.bootstrap import PlanBootstrap
 from quorate.node.pages.layout import may_be_paged
 from quorate.node.retries.deduplication import attempts_in_doubt
 from quorate.node.retries.late_attempts import LateAttempts
+from quorate.node.storage import NodeStorage
 from quorate.node.tombstones.messages import HoldsAsk
 from quorate.storage.envelope import unpack
 
@@ -81,7 +81,7 @@ class Conversion:
         peers: Peers,
         load: Load,
         rings: CurrentRing,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
         plan_bootstrap: PlanBootstrap,
     ) -> None:

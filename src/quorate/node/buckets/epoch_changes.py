@@ -23,7 +23,6 @@ from quorate.dynamo.ring.buckets import DEFAULTS, is_read_only, majority
 from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.ring.ring import shown_region
 from quorate.dynamo.ring.view import BucketView, ClusterView
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.waits import Wait, answers, pause, run
 from quorate.node.buckets.bucket_epochs import BucketEpochs
 from quorate.node.buckets.late_write_rules import REPLY_DELAY_MS, could_acknowledge
@@ -33,6 +32,7 @@ from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority
 from quorate.node.reports.messages import StatusRequest
 from quorate.node.restore.write_holds import WriteHolds
+from quorate.node.storage import NodeStorage
 from quorate.node.store import Admin, BucketEpochStep
 from quorate.node.transactions.partial_transactions import LostDisks
 from quorate.node.transactions.trace_survey import TraceSurvey
@@ -61,7 +61,7 @@ class BucketEpochChanges:
         peers: Peers,
         rings: CurrentRing,
         decisions: RingDecisions,
-        storage: Storage,
+        storage: NodeStorage,
         traces: TraceSurvey,
     ) -> None:
         self._traces = traces

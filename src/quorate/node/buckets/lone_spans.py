@@ -15,7 +15,7 @@ from quorate.node.buckets.late_write_rules import SPAN_MS, Span, joined, thinned
 from quorate.storage.documents import load_whole, sealed
 
 if TYPE_CHECKING:
-    from quorate.dynamo.versions.storage import Storage
+    from quorate.node.storage import NodeStorage
 
 SPANS_KEY: Final = b"lone spans"
 NEW_ACTORS_MAX: Final = 8
@@ -25,7 +25,7 @@ NEW_ACTORS_MAX: Final = 8
 class LoneSpans:
     """Of one store."""
 
-    def __init__(self, ports: Ports, view: ClusterView, storage: Storage) -> None:
+    def __init__(self, ports: Ports, view: ClusterView, storage: NodeStorage) -> None:
         self._clock = ports.clock
         self._view = view
         self._storage = storage

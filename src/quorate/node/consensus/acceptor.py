@@ -16,7 +16,6 @@ from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.dispatch import Handler
 from quorate.net.messages import Status
 from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
@@ -24,6 +23,7 @@ from quorate.node.consensus.register_store import Held, marker_after
 from quorate.node.consensus.registers import ROUND_MAX, pending_of, register_of_peer
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.pages.layout import may_be_paged
+from quorate.node.storage import NodeStorage
 
 _OK: Final = int(Status.OK)
 _FENCED: Final = int(Status.FENCED)
@@ -35,7 +35,7 @@ class Acceptor:
     """Handlers of `RegisterAsk` and `RegisterAccept`."""
 
     def __init__(
-        self, ports: Ports, read_only_mode: ReadOnlyMode, view: ClusterView, rings: CurrentRing, storage: Storage
+        self, ports: Ports, read_only_mode: ReadOnlyMode, view: ClusterView, rings: CurrentRing, storage: NodeStorage
     ) -> None:
         self._read_only_mode = read_only_mode
         self._view = view

@@ -42,12 +42,12 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.dispatch import Handler
 from quorate.node.consensus.messages import Renewal
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.paxos.ledger import Memory
+from quorate.node.storage import NodeStorage
 from quorate.storage.documents import opened, sealed
 
 log = logging.getLogger(__name__)
@@ -68,7 +68,7 @@ class RegisterVotes:
         view: ClusterView,
         peers: Peers,
         rings: CurrentRing,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
         decisions: RingDecisions,
     ) -> None:

@@ -29,13 +29,13 @@ from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, Witness, WriteOperation
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import Record, decode_record
-from quorate.dynamo.versions.storage import Storage
 from quorate.node.consensus.registers import pending_in
 from quorate.node.indexes.builds import BUILD_BYTES, STATES, Build, new_number, state_key
 from quorate.node.indexes.declarations import Index
 from quorate.node.indexes.feed_list import Feed
 from quorate.node.indexes.queries import TERM_BYTES_MAX, Entry, Span
 from quorate.node.indexes.terms import possible_terms
+from quorate.node.storage import NodeStorage
 from quorate.storage.documents import opened, sealed
 from quorate.storage.envelope import unpack
 
@@ -52,7 +52,7 @@ class IndexEntries:
     """Create it before the first record is written. The constructor and all methods may raise `StorageError`."""
 
     def __init__(
-        self, ports: Ports, view: ClusterView, storage: Storage, on_disk_failed: Callable[[StorageError], None]
+        self, ports: Ports, view: ClusterView, storage: NodeStorage, on_disk_failed: Callable[[StorageError], None]
     ) -> None:
         self._on_disk_failed = on_disk_failed
         self._ports = ports

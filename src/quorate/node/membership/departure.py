@@ -23,8 +23,8 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.ring.transition import Stage, Transition
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.storage import NodeStorage
 
 log = logging.getLogger(__name__)
 
@@ -44,7 +44,7 @@ class Departure:
         peers: Peers,
         load: Load,
         rings: CurrentRing,
-        storage: Storage,
+        storage: NodeStorage,
         on_departed: Callable[[], None],
     ) -> None:
         self._ports = ports

@@ -20,7 +20,6 @@ from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
 from quorate.node.buckets.bucket_changes import BucketChanges
 from quorate.node.buckets.conversion import Conversion
 from quorate.node.buckets.epoch_changes import BucketEpochChanges
@@ -38,6 +37,7 @@ from quorate.node.membership.plans.driver import UNASKED, PlanDriver
 from quorate.node.membership.plans.reconfiguration import Reconfiguration
 from quorate.node.membership.reachable_members import on_reachable_ask
 from quorate.node.membership.secret_rotation import SecretRotation
+from quorate.node.storage import NodeStorage
 from quorate.node.transactions.emptied_check import EmptiedCheck
 from quorate.node.transactions.messages import TracesAsk, TracesReply
 from quorate.node.transactions.trace_survey import TraceSurvey
@@ -61,7 +61,7 @@ class RingService:
         peers: Peers,
         load: Load,
         rings: CurrentRing,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
         replica: Replica,
         own: Member,

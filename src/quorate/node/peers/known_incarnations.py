@@ -42,7 +42,6 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import EPOCH_MASK
-from quorate.dynamo.versions.storage import Storage
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.paxos.protocol import majority
 from quorate.node.peers.incarnations import (
@@ -58,6 +57,7 @@ from quorate.node.peers.incarnations import (
     encode_greeting,
     judge,
 )
+from quorate.node.storage import NodeStorage
 from quorate.storage.documents import load_whole, sealed
 
 log = logging.getLogger(__name__)
@@ -149,7 +149,7 @@ class Incarnations:
         view: ClusterView,
         peers: Peers,
         rings: CurrentRing,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
         on_failure: Callable[[StorageError], None],
     ) -> None:

@@ -28,13 +28,13 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.messages import FLAG_MAJORITY, Conflict, Write, WriteReply
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
 from quorate.net.waits import answers_until
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.pages.layout import may_be_paged
 from quorate.node.pages.messages import PagesPush
 from quorate.node.regions.messages import FarWrite
+from quorate.node.storage import NodeStorage
 
 FAR_TIMEOUT_MS: Final = 10_000
 """For the answer of another region."""
@@ -111,7 +111,7 @@ class CrossRegionReplication:
         view: ClusterView,
         peers: Peers,
         rings: CurrentRing,
-        storage: Storage,
+        storage: NodeStorage,
     ) -> None:
         self.ports = ports
         self.peers = peers

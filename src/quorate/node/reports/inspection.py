@@ -22,7 +22,6 @@ from quorate.dynamo.ring.regions import tokens_by_member
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Record, decode_record
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
 from quorate.node.crdt.elements import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, elements_of_type
 from quorate.node.expiry.key_epochs import key_epoch_of
@@ -33,6 +32,7 @@ from quorate.node.messages import Message
 from quorate.node.pages.layout import are_paged, paged_in
 from quorate.node.reports.messages import StatusReply, StatusRequest
 from quorate.node.reports.region_lag import RegionLag, regions_document
+from quorate.node.storage import NodeStorage
 from quorate.node.store import Admin
 from quorate.storage.envelope import digest_of
 
@@ -63,7 +63,7 @@ class Inspection:
         peers: Peers,
         load: Load,
         rings: CurrentRing,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
         coordinator: Coordinator,
         version: str,

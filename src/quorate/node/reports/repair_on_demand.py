@@ -19,8 +19,8 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.anti_entropy import AntiEntropy
 from quorate.dynamo.repair.exchange import ExchangeFigures, PartitionFigures
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.waits import pause, run
+from quorate.node.storage import NodeStorage
 
 log = logging.getLogger(__name__)
 
@@ -43,7 +43,7 @@ class Repair:
         read_only_mode: ReadOnlyMode,
         view: ClusterView,
         peers: Peers,
-        storage: Storage,
+        storage: NodeStorage,
         anti_entropy: AntiEntropy,
     ) -> None:
         self._ports = ports

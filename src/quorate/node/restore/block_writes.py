@@ -25,10 +25,10 @@ from quorate.dynamo.repair.blocks import Block, BlockMerge
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.repair.messages import BlockReply, WriteBlock
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, answer, run, together
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.storage import NodeStorage
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(
@@ -52,7 +52,7 @@ class BlockWrites:
         peers: Peers,
         load: Load,
         rings: CurrentRing,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
     ) -> None:
         self._ports = ports

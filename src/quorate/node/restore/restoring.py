@@ -48,7 +48,6 @@ from quorate.dynamo.versions.actor import BIRTH_RANDOM_BITS, first_epoch
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.dynamo.versions.record_types import NO_BALLOT
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, answers, pause, run, together
 from quorate.node.buckets.bucket_epochs import NOT_STAGED
@@ -62,6 +61,7 @@ from quorate.node.pages.page_set import is_page
 from quorate.node.restore.block_writes import BlockWrites
 from quorate.node.restore.merged_backups import Source, holds_expired_of, may_merge, outlives
 from quorate.node.restore.restored_keys import outcome_of
+from quorate.node.storage import NodeStorage
 from quorate.node.store import Admin, RestoredRecord
 from quorate.node.tombstones.stamps import time_of
 
@@ -89,7 +89,7 @@ class Restoring:
         view: ClusterView,
         peers: Peers,
         load: Load,
-        storage: Storage,
+        storage: NodeStorage,
         coordinator: Coordinator,
         blocks: BlockWrites,
     ) -> None:

@@ -47,12 +47,12 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.ring.view import BucketView, ClusterView
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.fair_share import FairShare
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, answers, pause, run, survive
 from quorate.node.consensus.registers import pending_in
 from quorate.node.messages import Message
+from quorate.node.storage import NodeStorage
 from quorate.node.tombstones.messages import Collect, CollectAsk, CollectReply
 from quorate.node.tombstones.rules import collectable, collected
 from quorate.node.tombstones.waiting_proofs import Batch, Entry, Proof, Terms, WaitingProofs, partitions_of
@@ -101,7 +101,7 @@ class TombstoneCollector:
         view: ClusterView,
         peers: Peers,
         load: Load,
-        storage: Storage,
+        storage: NodeStorage,
         guests: Callable[[], bool],
     ) -> None:
         """`guests()`: is any node connected that has left the cluster, and may still hand over what it holds?"""

@@ -16,9 +16,9 @@ from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.storage import NodeStorage
 from quorate.node.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.node.tombstones.stamps import NONE, Stamps
 
@@ -32,7 +32,7 @@ class HeldKeys:
         read_only_mode: ReadOnlyMode,
         view: ClusterView,
         rings: CurrentRing,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
         meet: Callable[[Mapping[int, Stamps]], None],
     ) -> None:

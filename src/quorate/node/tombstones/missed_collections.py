@@ -55,7 +55,6 @@ from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import decode_record
 from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
 from quorate.net.waits import admission, answers, pause, run, survive
 from quorate.node.consensus.registers import decode_register
@@ -64,6 +63,7 @@ from quorate.node.membership.current_ring import HESITATION_MS
 from quorate.node.messages import Message
 from quorate.node.peers.introductions import Introductions
 from quorate.node.peers.messages import StoreState
+from quorate.node.storage import NodeStorage
 from quorate.node.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.node.tombstones.rules import may_be_collected
 from quorate.node.tombstones.stamps import FOUNDER, NONE, Stamps
@@ -93,7 +93,7 @@ class MissedCollections:
         view: ClusterView,
         peers: Peers,
         load: Load,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
         introductions: Introductions,
     ) -> None:

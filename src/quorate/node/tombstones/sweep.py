@@ -56,11 +56,11 @@ from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.dynamo.versions.record_types import NO_BALLOT
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.messages import Status
 from quorate.net.waits import admission, answers, pause, run, survive
 from quorate.node.consensus.registers import decode_register, pending_in
 from quorate.node.messages import Message
+from quorate.node.storage import NodeStorage
 from quorate.node.tombstones.collector import TombstoneCollector
 from quorate.node.tombstones.messages import HoldsAsk
 from quorate.node.tombstones.rules import collectable, collected
@@ -84,7 +84,7 @@ class Sweep:
         view: ClusterView,
         peers: Peers,
         load: Load,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
         collector: TombstoneCollector,
     ) -> None:

@@ -25,8 +25,8 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.storage import NodeStorage
 from quorate.node.transactions.emptied_note import NOT_KNOWN
 from quorate.node.transactions.partial_transactions import LostDisks, may_have_lost_writes
 from quorate.node.transactions.trace_survey import Replies, ask_for_traces
@@ -42,7 +42,13 @@ class EmptiedCheck:
     """Of one node."""
 
     def __init__(
-        self, ports: Ports, view: ClusterView, peers: Peers, rings: CurrentRing, storage: Storage, bootstrap: Bootstrap
+        self,
+        ports: Ports,
+        view: ClusterView,
+        peers: Peers,
+        rings: CurrentRing,
+        storage: NodeStorage,
+        bootstrap: Bootstrap,
     ) -> None:
         self._ports = ports
         self._view = view

@@ -15,7 +15,7 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
+from quorate.node.storage import NodeStorage
 from quorate.node.store import Remedy
 from quorate.node.transactions.messages import TracesAsk, TracesReply
 from quorate.node.transactions.partial_transactions import LostDisks, Survey
@@ -37,7 +37,7 @@ class TraceSurvey:
         ports: Ports,
         view: ClusterView,
         peers: Peers,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
         facts_of: Callable[[int], MemberFacts | None],
     ) -> None:

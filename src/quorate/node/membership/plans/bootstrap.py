@@ -34,9 +34,9 @@ from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.joint import JointPlacement, Scheme
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.storage import Storage
 from quorate.node.membership.current_ring import FILLED_KEY, CurrentRing
 from quorate.node.membership.plans.advance import sources_awaited
+from quorate.node.storage import NodeStorage
 from quorate.storage.documents import load_whole, sealed
 
 log = logging.getLogger(__name__)
@@ -61,7 +61,7 @@ class PlanBootstrap:
         view: ClusterView,
         peers: Peers,
         rings: CurrentRing,
-        storage: Storage,
+        storage: NodeStorage,
         bootstrap: Bootstrap,
         on_filled: Callable[[RingRank], None],
     ) -> None:

@@ -25,7 +25,6 @@ from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.hints.hint import hint_key, unpack_hint
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.versions.record_types import Record
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.waits import Wait, admission, pause, run
 from quorate.node.pages.layout import paged_bytes, paged_rows, roots_in
 from quorate.node.pages.page_log import LOGS
@@ -33,6 +32,7 @@ from quorate.node.pages.page_set import ID_BYTES, LEAF, PAGES, children_in, id_o
 from quorate.node.pages.replica.store import Guard
 from quorate.node.pages.replica.transfer import PageTransfer
 from quorate.node.pages.replica.writer import PageWriter
+from quorate.node.storage import NodeStorage
 
 log: Final = logging.getLogger(__name__)
 
@@ -51,7 +51,7 @@ class PageCollector:
     """Of one node. It does nothing until the node has pages."""
 
     def __init__(
-        self, ports: Ports, read_only_mode: ReadOnlyMode, load: Load, storage: Storage, transfer: PageTransfer
+        self, ports: Ports, read_only_mode: ReadOnlyMode, load: Load, storage: NodeStorage, transfer: PageTransfer
     ) -> None:
         self._ports = ports
         self._read_only_mode = read_only_mode

@@ -17,7 +17,6 @@ from quorate.dynamo.versions.record import (
     encode_record,
 )
 from quorate.dynamo.versions.records import Previous
-from quorate.dynamo.versions.storage import Storage
 from quorate.dynamo.versions.version_vectors import descends, join
 from quorate.dynamo.versions.write_rules import HEALTHY, Rules
 from quorate.node.crdt.merge import before_each
@@ -25,12 +24,13 @@ from quorate.node.pages import layout, mark_trees, puts
 from quorate.node.pages.layout import is_paged, paged_in
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.selections import foreign_sums
+from quorate.node.storage import NodeStorage
 
 
 class PagedPuts:
     """Of one node."""
 
-    def __init__(self, storage: Storage) -> None:
+    def __init__(self, storage: NodeStorage) -> None:
         self._new_versions = storage.new_versions
         self._store = storage.pages
 

@@ -34,13 +34,13 @@ from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.view import BucketView, ClusterView
-from quorate.dynamo.versions.storage import Storage
 from quorate.net.waits import Wait, pause, run
 from quorate.node.regions.replication import CrossRegionReplication
 from quorate.node.reports.region_lag import RegionLag
 from quorate.node.reports.staleness.figures import configurations, links_of, resolution
 from quorate.node.reports.staleness.one_way_latencies import Draw, Measured
 from quorate.node.reports.staleness.trials import TIMES_MS, Trials
+from quorate.node.storage import NodeStorage
 from quorate.node.store import Admin
 
 Reply = Callable[[Admin | Failure], None]
@@ -68,7 +68,7 @@ class Staleness:
         read_only_mode: ReadOnlyMode,
         view: ClusterView,
         peers: Peers,
-        storage: Storage,
+        storage: NodeStorage,
         cross_region: CrossRegionReplication,
     ) -> None:
         self._ports = ports
@@ -192,7 +192,7 @@ class Staleness:
         return found
 
 
-def _commit(storage: Storage, synced: bool) -> Wait[bool]:
+def _commit(storage: NodeStorage, synced: bool) -> Wait[bool]:
     """Wait until the batch of this turn is as durable as a bucket asks; False: it never will be."""
 
     def start(resume: Callable[[bool], None]) -> None:

@@ -30,7 +30,7 @@ from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.record_cache import RecordCache
 
 
-class Storage:
+class NodeStorage:
     """Of one node."""
 
     __slots__ = (
