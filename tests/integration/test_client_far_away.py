@@ -74,7 +74,7 @@ def test_the_asynchronous_client_outlasts_a_paused_node(far_cluster: Cluster) ->
         async with quorate.aio.connect(far_cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as db:
             bucket = db.bucket("b")
             await asyncio.gather(*(bucket.put(f"k{number}", number) for number in range(40)))
-            while any(node.in_doubt for node in db._calls._session.router.nodes.values()):
+            while any(node.suspected for node in db._calls._session.router.nodes.values()):
                 await bucket.put("until it is connected with all", 0)
             far_cluster.node(1).stop()
             found = await asyncio.gather(*(bucket.get(f"k{number}") for number in range(40)))

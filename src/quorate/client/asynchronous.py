@@ -20,7 +20,7 @@ from quorate.client.asynchronous_indexes import Index, ask_indexes
 from quorate.client.asynchronous_locks import Lock
 from quorate.client.asynchronous_transactions import Function, run_transaction
 from quorate.client.calls.asynchronous import AsyncCalls
-from quorate.client.connections.credentials import credentials
+from quorate.client.connections.handshake import credentials
 from quorate.client.connections.tls import without_scheme
 from quorate.client.policy.leases import Lease
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime

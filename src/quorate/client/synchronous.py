@@ -12,7 +12,7 @@ from typing import Any, TypeVar, overload
 from quorate.base.errors import CallerError, ConditionNotMet, OutcomeUnknown, Overloaded, QuorateError, Unavailable
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.client.calls.synchronous import SyncCalls
-from quorate.client.connections.credentials import credentials
+from quorate.client.connections.handshake import credentials
 from quorate.client.connections.tls import without_scheme
 from quorate.client.policy.leases import Lease
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime

@@ -56,6 +56,7 @@ from quorate.dashboard.assets import load_assets
 from quorate.dynamo.ring.metadata import of_value, read_ring
 from quorate.dynamo.ring.ring import Member
 from quorate.net.handshake import Identity as PeerIdentity
+from quorate.node.disk_space import follow_room
 from quorate.node.membership.plans.losses import listed
 from quorate.node.node import Node
 from quorate.server.backups.service import BackupService
@@ -67,18 +68,14 @@ from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Retirement
 from quorate.server.directory.newer_data import refuse_newer
 from quorate.server.directory.private_files import keep_private
-from quorate.server.network.certificates import ClientTls
-from quorate.server.network.client_ports import Port, open_port
+from quorate.server.network.certificates import ClientTls, PeerCertificate, peer_tls
+from quorate.server.network.client_ports import BACKLOG, Port, bind, open_port
 from quorate.server.network.draining import drain
-from quorate.server.network.listeners import BACKLOG, bind
 from quorate.server.network.logins import make_logins
-from quorate.server.network.peer_certificate import PeerCertificate, peer_tls
 from quorate.server.runtime.compactor import Compactor
-from quorate.server.runtime.disk_reserve import follow_room
 from quorate.server.runtime.first_connections import wait_for_peers
-from quorate.server.runtime.loop_lag import LoopLag
 from quorate.server.runtime.output import EventWriter, log_name, set_up_logging
-from quorate.server.runtime.recorder import Recorder
+from quorate.server.runtime.recorder import LoopLag, Recorder
 from quorate.server.runtime.stopping import unless_stopped, watch_stop
 from quorate.server.runtime.supervision import Supervision
 from quorate.server.runtime.watched_node import WatchedNode

@@ -25,7 +25,7 @@ from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.ring import Member
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, write_cluster_file
 from quorate.server.directory.data_directory import new_id
-from quorate.server.network.listeners import bind
+from quorate.server.network.client_ports import bind
 
 NODES: Final = 5
 REPLICAS: Final = 3

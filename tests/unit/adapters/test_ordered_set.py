@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.adapters.storage import ordered_set
-from quorate.adapters.storage.ordered_set import OrderedKeys
+from quorate.adapters.storage import memory
+from quorate.adapters.storage.memory import OrderedKeys
 from tests.sampling import examples
 
 KEYS = st.binary(max_size=2)
@@ -18,15 +18,15 @@ KEYS = st.binary(max_size=2)
 def check(keys: OrderedKeys) -> None:
     assert all(keys._blocks), "no block is empty"
     assert keys._firsts == [block[0] for block in keys._blocks]
-    assert all(len(block) <= ordered_set._BLOCK_KEYS_MAX for block in keys._blocks)
+    assert all(len(block) <= memory._BLOCK_KEYS_MAX for block in keys._blocks)
 
 
 @pytest.fixture(scope="module", autouse=True)
 def short_blocks() -> object:
     """Blocks of four keys, so that few keys make many blocks."""
-    before, ordered_set._BLOCK_KEYS_MAX = ordered_set._BLOCK_KEYS_MAX, 4  # type: ignore[misc]
+    before, memory._BLOCK_KEYS_MAX = memory._BLOCK_KEYS_MAX, 4  # type: ignore[misc]
     yield
-    ordered_set._BLOCK_KEYS_MAX = before  # type: ignore[misc]
+    memory._BLOCK_KEYS_MAX = before  # type: ignore[misc]
 
 
 @pytest.mark.extended

@@ -12,7 +12,7 @@ import pytest
 
 from quorate._platform import deleted_open_file
 from quorate.adapters.storage import salvage as salvage_module
-from quorate.adapters.storage.file_check import broken_files, put_back
+from quorate.adapters.storage.directory_check import broken_files, put_back
 from quorate.adapters.storage.lost_writes import LOST_WRITES_NAME
 from quorate.adapters.storage.readable import END
 from quorate.adapters.storage.rocksdb import RocksDbEngine

@@ -46,6 +46,6 @@ def connection_of(traffic: Traffic) -> tuple[Connection, FakeTransport]:
     return connection, transport
 
 
-async def turn() -> None:
+async def admission() -> None:
     """Let everything run that is due in this turn of the loop."""
     await asyncio.sleep(0)

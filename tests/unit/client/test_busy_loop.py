@@ -10,7 +10,7 @@ from quorate.base.limits import ATTEMPT_TIMEOUT_MIN_MS, CALLS_IN_FLIGHT_MAX
 from quorate.client.connections import streams
 from quorate.client.connections.streams import Traffic
 from quorate.client.wire.commands import ping_command, put_command
-from tests.unit.client.examples import connection_of, turn
+from tests.unit.client.examples import admission, connection_of
 from tests.unit.client_fakes import FakeCluster, options
 
 TIMEOUT_MS = 4_000
@@ -34,7 +34,7 @@ def test_a_busy_loop_uses_up_no_time_of_calls() -> None:
                         node.renew()
                 bucket = db.bucket(f"b{connected:d}")
                 calls = [asyncio.create_task(bucket.put(f"k{n}", n)) for n in range(2 * CALLS_IN_FLIGHT_MAX)]
-                await turn()
+                await admission()
                 keep_busy()
                 await asyncio.gather(*calls)
 
@@ -72,7 +72,7 @@ def test_the_time_in_line_does_not_count_for_the_write_of_an_update() -> None:
         async with quorate.aio.connect(cluster.seeds, timeout_ms=TIMEOUT_MS) as db:
             bucket = db.bucket("b")
             updates = [asyncio.create_task(bucket.update(f"k{n}", lambda _: 1)) for n in range(CALLS_IN_FLIGHT_MAX + 1)]
-            await turn()
+            await admission()
             keep_busy()
             await updates[-1]
             await asyncio.gather(*updates)

@@ -19,9 +19,9 @@ def loop():
 
 
 def joined(loop: asyncio.AbstractEventLoop, queue: CallQueue, now_ms: float, patience_ms: float, retry: bool = False):
-    turn = loop.create_future()
-    queue.join(turn, now_ms, patience_ms, retry)
-    return turn
+    admission = loop.create_future()
+    queue.join(admission, now_ms, patience_ms, retry)
+    return admission
 
 
 def test_first_come_first_served_but_retries_before_all_others(loop) -> None:

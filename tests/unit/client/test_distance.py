@@ -112,9 +112,9 @@ def far_router(distance_ms: float = ROUND_TRIP_MS) -> Router[Node]:
 
 def test_members_that_a_far_node_tells_of_are_connected_before_calls_use_them() -> None:
     first, *others = far_router().nodes.values()
-    assert not first.in_doubt and all(node.in_doubt for node in others)
+    assert not first.suspected and all(node.suspected for node in others)
     assert {node.distance_ms for node in others} == {ROUND_TRIP_MS}, "they are presumed to be as far away"
-    assert not any(node.in_doubt for node in far_router(FAR_MS - 1).nodes.values())
+    assert not any(node.suspected for node in far_router(FAR_MS - 1).nodes.values())
 
 
 def test_two_silent_nodes_leave_time_for_a_third_however_far_it_is() -> None:
@@ -150,7 +150,7 @@ def test_probes_become_more_patient_for_the_node_may_be_far_away() -> None:
     node = Node("127.0.0.1:1")
     patience = []
     for _ in range(9):
-        node.doubt(0.0)
+        node.suspect(0.0)
         patience.append(node.probe_ms())
     assert patience[0] == PROBE_TIMEOUT_MS and patience[-1] == 4 * PROBE_TIMEOUT_MS
 

@@ -37,11 +37,11 @@ def test_the_gateway_is_asked_while_no_member_answers_and_only_then() -> None:
     replicas = router.replicas(b"b", 0)
     assert router.pick(replicas) is seed
     assert router.pick(replicas, [seed]) in replicas, "and the members if it fails"
-    seed.doubt(0.0)
+    seed.suspect(0.0)
     assert router.pick(replicas) is seed, "it has answered before, and they have not"
     replicas[1].probed()
     assert router.pick(replicas) is replicas[1]
-    replicas[1].doubt(0.0)
+    replicas[1].suspect(0.0)
     assert router.pick(replicas) is seed
 
 

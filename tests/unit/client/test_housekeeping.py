@@ -60,7 +60,7 @@ def test_a_seed_known_by_another_address_is_the_gateway_until_a_member_answers()
     _, to_close = learn(router, seeds, {"localhost:7401": ring_of([1])})
     assert to_close == ["localhost:7402"]
     assert list(router.nodes) == ["10.0.0.1:7401"]
-    assert router.nodes["10.0.0.1:7401"].in_doubt, "nobody has reached it by this address"
+    assert router.nodes["10.0.0.1:7401"].suspected, "nobody has reached it by this address"
     assert router.gateway is not None and router.gateway.address == "localhost:7401"
     asked, to_close = learn(router, seeds, {"localhost:7401": None})
     assert [address for address, _ in asked] == ["localhost:7401"], "not first the members that do not answer"
@@ -83,7 +83,7 @@ def test_members_are_asked_for_a_newer_ring_only() -> None:
 def test_members_in_doubt_come_last_and_seeds_before_them() -> None:
     router: Router[Node] = Router(Node)
     router.install(ring_of([1, 2, 3]))
-    router.nodes["10.0.0.1:7401"].doubt(0.0)
+    router.nodes["10.0.0.1:7401"].suspect(0.0)
     with pytest.raises(Unavailable) as caught:
         learn(router, ["10.0.0.8:7401"], {})
     order = [str(caught.value).index(f"10.0.0.{n}:") for n in (2, 3, 8, 1)]
@@ -227,6 +227,6 @@ def test_it_wakes_for_the_next_probe() -> None:
     router.install(ring_of([1, 2]))
     timetable = Timetable(0.0)
     calm_ms = timetable.wait_ms(router, 0.0)
-    router.nodes["10.0.0.1:7401"].doubt(0.0)
+    router.nodes["10.0.0.1:7401"].suspect(0.0)
     assert timetable.wait_ms(router, 0.0) == router.nodes["10.0.0.1:7401"].probe_at_ms < calm_ms
     assert timetable.wait_ms(router, 10_000.0) > 0, "never a loop without a pause"

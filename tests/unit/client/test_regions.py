@@ -79,7 +79,7 @@ def test_other_regions_are_asked_by_their_distance_once_the_own_one_does_not_ans
     assert [region_of(router, node) for node in asked] == ["eu"] * 3 + ["us"] * 3 + ["ap"] * 3
     assert asked[3] is router.regions.nodes["us"][0], "first the node that is connected"
     for node in asked[:3]:
-        node.doubt(0.0)
+        node.suspect(0.0)
     assert region_of(router, router.choose(b"b", put())) == "us"
     asked[1].probed()
     assert router.choose(b"b", put()) is asked[1], "and back once the own region answers"

@@ -205,7 +205,7 @@ def test_after_unavailable_a_write_is_not_tried_on_nodes_in_doubt() -> None:
     router, operation = start(put())
     healthy, *others = router.nodes.values()
     for other in others:
-        other.doubt(0.0)
+        other.suspect(0.0)
     for _ in range(3):
         node, attempt_ms = asked(operation)
         assert node is healthy, "a stopped node might do the write hours later"

@@ -122,14 +122,14 @@ def test_a_node_in_doubt_is_avoided_until_it_answers_a_probe() -> None:
     assert router.due_probes(10_000.0) == [replicas[0]]
     assert router.due_probes(10_000.0) == [], "a probe has a backoff of its own"
     replicas[0].probed()
-    assert not replicas[0].in_doubt
+    assert not replicas[0].suspected
 
 
 def test_probes_back_off_up_to_a_bound() -> None:
     node = Node("127.0.0.1:1")
     delays = []
     for _ in range(40):
-        node.doubt(0.0)
+        node.suspect(0.0)
         delays.append(node.probe_at_ms)
     assert delays[0] < delays[1] < delays[2]
     assert delays[-1] == RECONNECT_DELAY_MAX_MS
@@ -139,7 +139,7 @@ def test_an_answer_that_is_an_error_speaks_for_the_node() -> None:
     router = router_of(ring_of([1, 2, 3]))
     node = next(iter(router.nodes.values()))
     router.failed(node, AttemptFailure(FailureKind.UNAVAILABLE, ""), 125.0, 0.0)
-    assert not node.in_doubt
+    assert not node.suspected
     assert node.latency_ms >= 125.0, "but it is no fast node"
 
 
@@ -147,7 +147,7 @@ def test_without_replicas_any_other_node_forwards() -> None:
     router = router_of(ring_of([1, 2, 3, 4]))
     replicas = router.replicas(b"b", 0)
     for node in replicas:
-        node.doubt(0.0)
+        node.suspect(0.0)
     (other,) = (node for node in router.nodes.values() if node not in replicas)
     assert router.pick(replicas) is other
 
@@ -155,7 +155,7 @@ def test_without_replicas_any_other_node_forwards() -> None:
 def test_if_all_are_in_doubt_the_one_due_first_is_asked_all_the_same() -> None:
     router = router_of(ring_of([1, 2, 3]))
     for delay, node in enumerate(router.nodes.values()):
-        node.doubt(1_000.0 - delay)
+        node.suspect(1_000.0 - delay)
     nodes = list(router.nodes.values())
     assert router.pick(tuple(nodes)) is nodes[2]
     assert router.pick(tuple(nodes), nodes) is None
@@ -174,14 +174,14 @@ def test_a_newer_ring_keeps_known_nodes_and_gives_back_departed_ones() -> None:
 def test_a_member_that_has_moved_is_another_node_with_the_same_partitions() -> None:
     router = router_of(ring_of([1, 2, 3]))
     before = dict(router.nodes)
-    before["127.0.0.1:7402"].doubt(0.0)
+    before["127.0.0.1:7402"].suspect(0.0)
     ring = ring_of([1, 2, 3], version=2)
     moved = msgspec.structs.replace(ring.members[1], client_address="127.0.0.1:9402")
     departed = router.install(msgspec.structs.replace(ring, members=[ring.members[0], moved, ring.members[2]]))
     assert departed == [before["127.0.0.1:7402"]]
     assert router.nodes["127.0.0.1:7401"] is before["127.0.0.1:7401"]
     there = router.nodes["127.0.0.1:9402"]
-    assert not there.in_doubt, "what was thought of the old address does not hold for the new one"
+    assert not there.suspected, "what was thought of the old address does not hold for the new one"
     assert all(there in router.replicas(b"b", slot) for slot in range(0, SLOTS, 512))
 
 

@@ -113,12 +113,12 @@ def test_a_reply_without_end_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None
 def test_the_housekeeping_thread_ends_with_a_forgotten_client() -> None:
     with FakeCluster(1) as cluster:
         db = quorate.connect(cluster.seeds)
-        keeper = db._calls._session._keeper
-        assert keeper is not None and keeper.is_alive()
+        housekeeper = db._calls._session._housekeeper
+        assert housekeeper is not None and housekeeper.is_alive()
         del db
         gc.collect()
-        keeper.join(10)
-        assert not keeper.is_alive()
+        housekeeper.join(10)
+        assert not housekeeper.is_alive()
 
 
 @pytest.mark.sources

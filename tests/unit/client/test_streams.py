@@ -16,7 +16,7 @@ from quorate.client.connections.streams import Connection, StreamNode, Traffic
 from quorate.client.policy.routing import Router
 from quorate.client.wire.commands import ping_command
 from quorate.client.wire.protocol import FailureKind
-from tests.unit.client.examples import FakeTransport, connection_of, turn
+from tests.unit.client.examples import FakeTransport, admission, connection_of
 from tests.unit.client_fakes import HANG, FakeCluster
 
 
@@ -25,7 +25,7 @@ def test_one_turn_is_one_write_and_replies_find_their_requests_however_they_are_
         traffic = Traffic()
         connection, transport = connection_of(traffic)
         futures = [connection.send(b"<%d>" % n, 1_000.0, streams.now_ms()) for n in range(5)]
-        await turn()
+        await admission()
         assert transport.writes == [b"<0><1><2><3><4>"]
         assert traffic.in_flight == connection.node.in_flight == 5
         for byte in b"".join(b":%d\r\n" % n for n in range(5)):
@@ -44,7 +44,7 @@ def test_a_node_that_left_may_answer_what_it_owes_and_gets_nothing_more() -> Non
         first, second = (connection.send(b"x", 1_000.0, streams.now_ms()) for _ in range(2))
         node.retire()
         assert node.best_connection(streams.now_ms()) is None
-        await turn()
+        await admission()
         assert transport.writes == [b"xx"], "what was on its way still goes"
         connection.data_received(b":1\r\n")
         assert not transport.aborted
@@ -171,7 +171,7 @@ def test_while_a_node_is_silent_calls_go_to_others_long_before_an_attempt_is_giv
             stuck = []
             while not node.in_flight:  # Unknown nodes are tried in turn.
                 stuck.append(asyncio.create_task(bucket.get("k")))
-                await turn()
+                await admission()
             async with asyncio.timeout(10):
                 await arrived.wait()  # The node reads in a thread of its own.
                 # Silence is part of a node's score. Where machine and nodes are slow, it takes more of it.
@@ -193,10 +193,10 @@ def test_what_had_not_left_when_the_connection_went_was_not_sent() -> None:
     async def main() -> None:
         connection, transport = connection_of(Traffic())
         left = connection.send(b"x", 1_000.0, streams.now_ms())
-        await turn()
+        await admission()
         stayed = connection.send(b"y", 1_000.0, streams.now_ms())
         connection.connection_lost(None)
-        await turn()
+        await admission()
         assert left.result().kind is FailureKind.LOST
         assert stayed.result().kind is FailureKind.NOT_SENT
         assert transport.writes == [b"x"]
@@ -210,7 +210,7 @@ def test_garbage_closes_the_connection_and_fails_what_waits(garbage: bytes) -> N
         traffic = Traffic()
         connection, transport = connection_of(traffic)
         futures = [connection.send(b"x", 1_000.0, streams.now_ms()) for _ in range(2)]
-        await turn()
+        await admission()
         connection.data_received(garbage)
         assert transport.aborted
         assert all(future.done() for future in futures)
@@ -224,7 +224,7 @@ def test_a_reply_without_end_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None
     async def main() -> None:
         connection, transport = connection_of(Traffic())
         future = connection.send(b"x", 1_000.0, streams.now_ms())
-        await turn()
+        await admission()
         connection.data_received(b"$9999\r\n")
         while not transport.aborted:
             connection.data_received(b"x" * 100)
@@ -250,7 +250,7 @@ def test_waiting_for_room_ends_with_room_or_with_the_time() -> None:
         traffic = Traffic()
         traffic.in_flight = CALLS_IN_FLIGHT_MAX
         first, cancelled, third = (asyncio.create_task(traffic.room(60_000.0, retry=False)) for _ in range(3))
-        await turn()
+        await admission()
         assert "no room" in await traffic.room(1.0)
         traffic.in_flight -= 1
         traffic.admit()
@@ -309,7 +309,7 @@ def test_a_call_that_cannot_use_its_room_passes_it_on() -> None:
         node = connection.node
         session.traffic.in_flight = CALLS_IN_FLIGHT_MAX
         sends = [asyncio.create_task(session._send(node, ping_command(), 200.0, 60_000.0)) for _ in range(3)]
-        await turn()
+        await admission()
         node.connections.clear()
         session.traffic.in_flight -= 1
         session.traffic.admit()
@@ -367,7 +367,7 @@ def test_a_cancelled_call_leaves_the_next_ones_reply_alone() -> None:
             first = asyncio.create_task(db.bucket("b").get("first"))
             await asyncio.to_thread(arrived.wait, 10)
             second = asyncio.create_task(db.bucket("b").get("second"))
-            await turn()
+            await admission()
             first.cancel()
             gate.set()
             assert (await second).value == b"2"
@@ -409,7 +409,7 @@ def test_connecting_fails_without_leaving_anything_open() -> None:
         cluster.nodes[0].script = lambda arguments: HANG
         with pytest.raises(QuorateError):
             await quorate.aio.connect(cluster.seeds, timeout_ms=60)
-        await turn()
+        await admission()
         assert len(asyncio.all_tasks()) == 1
 
     with FakeCluster(1) as cluster:

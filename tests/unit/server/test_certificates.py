@@ -16,8 +16,7 @@ from quorate.adapters.transport.tls import PeerTls
 from quorate.base.errors import StartupError
 from quorate.server.configuration import NodeConfiguration, check_configuration, clear_text_warning
 from quorate.server.network import certificates, watched_files
-from quorate.server.network.certificates import ClientTls, read_certificate
-from quorate.server.network.peer_certificate import PeerCertificate
+from quorate.server.network.certificates import ClientTls, PeerCertificate, read_certificate
 from quorate.server.settings.reloading import Reloading
 from tests.certificates import DAY_S, Authority
 

@@ -10,7 +10,7 @@ from quorate.base.failure import Failure
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.node.restore.write_holds import WAIT_MS_MAX
-from quorate.server.runtime.write_backlog import FENCE_AT, SLOW_DOWN_AT, limit_writes
+from quorate.server.runtime.write_backlog import READ_ONLY_AT, SLOW_DOWN_AT, limit_writes
 from tests.guarantees.support.damage import quick_folder
 from tests.unit.small_cluster import SmallCluster
 
@@ -21,10 +21,10 @@ def test_the_backlog_reaches_the_fence_before_rocksdb_delays_writes() -> None:
             data = engine._families[Space.DATA]
             data.set_options({"level0_file_num_compaction_trigger": "48"})  # Merges fall behind.
             for _ in range(48):
-                if engine.write_backlog() < FENCE_AT:
+                if engine.write_backlog() < READ_ONLY_AT:
                     engine.write([(Space.DATA, b"k", b"v")])
                     data.flush()
-            assert FENCE_AT <= engine.write_backlog() < 1
+            assert READ_ONLY_AT <= engine.write_backlog() < 1
             assert data.property_int_value("rocksdb.actual-delayed-write-rate") == 0
 
 
@@ -50,7 +50,7 @@ def test_writes_are_refused_while_the_disk_is_behind() -> None:
     limit_writes(node, SLOW_DOWN_AT)
     refused = cluster.call(partial(node.put, PutRequest(b"b", b"k", b"refused", timeout_ms=1_000)))
     assert isinstance(refused, Failure) and refused.kind == "overloaded" and not node.read_only_mode.reason
-    limit_writes(node, FENCE_AT)
+    limit_writes(node, READ_ONLY_AT)
     before = cluster.bodies(b"other")
     assert isinstance(cluster.put(2, b"other", b"v"), PutResult)
     assert before.count(None) - cluster.bodies(b"other").count(None) == 2, "the third replica has refused it"

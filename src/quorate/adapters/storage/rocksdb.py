@@ -42,8 +42,7 @@ from quorate.adapters.storage.rocksdb_options import (
     WRITE_BUFFER_BYTES_DEFAULT,
     purging,
 )
-from quorate.adapters.storage.rocksdb_pin import RocksDbPin
-from quorate.adapters.storage.rocksdb_scan import RocksDbScan
+from quorate.adapters.storage.rocksdb_scan import RocksDbPin, RocksDbScan
 from quorate.adapters.storage.rocksdb_space import RocksDbSpace, compact_range
 from quorate.adapters.storage.shutdown_marker import Marker, read_marker, write_marker
 from quorate.base.errors import Overloaded, StorageError

@@ -138,14 +138,14 @@ class BucketSink:
         # A resumed import may send this write again. Nodes recognise a retry of an overwritten value only if its first
         # attempt was already flagged as repeatable.
         command.repeated, command.age_ms = True, age_ms
-        command = self._directed(_extended(command, *_lifetime_option(value.expires_ms)))
+        command = self._directed(_extended(command, *_expiry_option(value.expires_ms)))
         reply: bytes = await self._calls.execute(command, self._bucket, None)
         return reply.decode("ascii")
 
     async def _put_part(self, key: bytes, part: Value, context: str | None, is_retry: bool) -> None:
         """Add `part` to the collection that `context` names. The context is empty if the first part was in another
         file."""
-        words = [b"%d" % part.members_before, part.content_type.encode(), part.data, *_lifetime_option(part.expires_ms)]
+        words = [b"%d" % part.members_before, part.content_type.encode(), part.data, *_expiry_option(part.expires_ms)]
         if is_retry and not self._staged:  # A staged bucket needs no check, because clients cannot write to it.
             words.append(b"RETRY")
         if context:
@@ -197,7 +197,7 @@ class BucketSink:
         return _extended(command, b"STAGED", b"%d" % self._staged) if self._staged else command
 
 
-def _lifetime_option(expires_ms: int | None) -> list[bytes]:
+def _expiry_option(expires_ms: int | None) -> list[bytes]:
     """Return the options of KV.PUT that set the expiry `expires_ms` (see `Value.expires_ms`)."""
     if expires_ms is None:
         return []

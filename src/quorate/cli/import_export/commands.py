@@ -162,7 +162,7 @@ def _import_rows(
 
     async def run() -> Progress:
         if isinstance(rows, ExportRows):
-            rows.bucket_ttl = not rows.has_lifetimes() if bucket_ttl is None else bucket_ttl
+            rows.bucket_ttl = not rows.has_expiries() if bucket_ttl is None else bucket_ttl
         wanted = Progress(bucket, key_field, fingerprint(source), rows.offset, rows.line)
         async with ClusterAccess(node, password, patience.attempt_ms) as access:
             wanted.cluster_id = access.cluster_id

@@ -13,7 +13,7 @@ A very large collection takes several lines, each with some of its members. All 
 
 A value without `expires` never expires. Exports of format 1 had the same fields but no lifetimes, and their values get
 the bucket's `ttl`. Quorate 0.1 refuses unknown fields, so the marker of format 2 is a space at the end of each line.
-Its own exports have no marker, and `shows_lifetimes` recognises them by what format 1 could not contain. A later format
+Its own exports have no marker, and `shows_expiries` recognises them by what format 1 could not contain. A later format
 has to name itself in the field `export_format` of its first line.
 
 Format 3 adds `"bucket_ttl": true` to a value whose `expires` comes from its bucket's `ttl`. Only the export of a bucket
@@ -108,7 +108,7 @@ def marked(line: bytes, names_format: bool = False) -> bytes:
     return line[:-1] + _MARKER + b"\n"
 
 
-def shows_lifetimes(line: bytes) -> bool:
+def shows_expiries(line: bytes) -> bool:
     """True if `line` proves that its export has format 2 or later, and therefore includes all expiry times."""
     try:
         found = _decode(line)

@@ -19,6 +19,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
+from math import inf
 from typing import Protocol
 
 from msgspec.structs import replace
@@ -29,7 +30,6 @@ from quorate.cli.common.retry import Patience
 from quorate.cli.import_export.export_format import Value
 from quorate.cli.import_export.halves import halves
 from quorate.cli.import_export.journal import FirstPart, Journal, Progress
-from quorate.cli.import_export.lifetimes import renewed
 from quorate.cli.import_export.rows import Rejected, Row, Rows
 from quorate.dynamo.versions.context import decode_context, encode_context
 from quorate.dynamo.versions.record import Context
@@ -330,3 +330,30 @@ def operation_id(run: str, line: int, index: int = 0) -> int:
     """Derive a value's 19-digit operation id from its place in the file, so that it is the same after a resume."""
     digest = hashlib.blake2b(f"{run}:{line}:{index}".encode(), digest_size=8).digest()
     return 10**18 + int.from_bytes(digest, "big") % (8 * 10**18)
+
+
+# Computes the expiry times that an import gives to the values of one key.
+#
+# A value that followed its bucket's `ttl` gets the new bucket's `ttl`, unless it has expired. Expiry is judged at the
+# time when the batch was first sent, so a resumed import completes the keys that it has begun.
+
+
+def renewed(values: list[Value], ttl_ms: int, sent_ms: int, now_ms: int) -> list[Value]:
+    """Return `values`, oldest first, with their new expiry times. `sent_ms` is when their batch was first sent."""
+    # If an uninterrupted import's values would have expired by now, nothing is left to complete.
+    judged_ms = sent_ms if now_ms < sent_ms + ttl_ms else now_ms
+    expiries = [None if one.by_bucket and _end(one.expires_ms) > judged_ms else one.expires_ms for one in values]
+    ends = [now_ms + ttl_ms if expiry is None else _end(expiry) for expiry in expiries]
+    for older in reversed(range(len(values) - 1)):
+        for newer in range(older + 1, len(values)):
+            was, newer_was = _end(values[older].expires_ms), _end(values[newer].expires_ms)
+            if was > newer_was or ends[newer] == inf or expiries[older] is expiries[newer] is None:
+                continue
+            # If the newer sibling hid the older one for its whole life, the older one must not outlive it now.
+            ends[older] = ends[newer] if was == newer_was else min(ends[older], ends[newer])
+            expiries[older] = int(ends[older])
+    return [replace(one, expires_ms=expiry) for one, expiry in zip(values, expiries, strict=True)]
+
+
+def _end(expires_ms: int | None) -> float:
+    return expires_ms or inf

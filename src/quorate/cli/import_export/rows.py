@@ -27,7 +27,7 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_key
 from quorate.base.limits import ELEMENTS_BYTES_MAX, RECORD_BYTES_MAX, VALUE_BYTES_MAX_DEFAULT
 from quorate.cli.import_export.csv_header import HEAD_BYTES_MAX, Layout, find_header
-from quorate.cli.import_export.export_format import JSON_TYPE, Value, read_line, refuse_newer_export, shows_lifetimes
+from quorate.cli.import_export.export_format import JSON_TYPE, Value, read_line, refuse_newer_export, shows_expiries
 
 ROW_BYTES_MAX = 2 * VALUE_BYTES_MAX_DEFAULT
 """The largest row in a JSON or CSV file. The reader never buffers more than this."""
@@ -177,10 +177,10 @@ class ExportRows(LineRows):
         self.seek(0, 0)
         return values
 
-    def has_lifetimes(self) -> bool:
+    def has_expiries(self) -> bool:
         """False if the export may have format 1, which lacked expiry times. Reads until a line decides it, then
         rewinds."""
-        found = any(map(shows_lifetimes, iter(self._next_line, b"")))
+        found = any(map(shows_expiries, iter(self._next_line, b"")))
         self.seek(0, 0)
         return found
 

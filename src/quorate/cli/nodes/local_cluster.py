@@ -33,7 +33,7 @@ from quorate.server.configuration import EngineName, check_grace, check_partitio
 from quorate.server.directory.data_directory import new_id
 from quorate.server.directory.newer_data import refuse_newer
 from quorate.server.directory.worker_directory import WORKERS_FILE
-from quorate.server.network.listeners import bind
+from quorate.server.network.client_ports import bind
 from quorate.server.settings.addresses import LOOPBACK
 
 NODES_DEFAULT = 3

@@ -48,7 +48,7 @@ from quorate.server.directory.data_directory import DataDirectory
 from quorate.server.directory.newer_data import refuse_newer
 from quorate.server.directory.private_files import keep_private
 from quorate.server.directory.worker_directory import HostFile, read_host_file, write_host_file
-from quorate.server.network.listeners import bind
+from quorate.server.network.client_ports import bind
 from quorate.server.settings.addresses import parse_address
 from quorate.server.settings.own_addresses import settle_addresses
 

@@ -49,9 +49,13 @@ from quorate.cli.recovery.merged_buckets import (
     check_no_bucket_returns,
 )
 from quorate.cli.recovery.partial_restore import PartialRestore, with_trace
-from quorate.cli.recovery.restored_indexes import restore_indexes
-from quorate.cli.recovery.restored_properties import restore_properties, restore_read_only, set_after_swap
-from quorate.cli.recovery.restored_users import restore_users
+from quorate.cli.recovery.restored_properties import (
+    restore_indexes,
+    restore_properties,
+    restore_read_only,
+    restore_users,
+    set_after_swap,
+)
 from quorate.cli.recovery.write_hold import buckets_to_hold, present_conflicts, writes_held
 from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.compat.levels import FIRST_LEVEL

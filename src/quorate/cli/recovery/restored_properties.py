@@ -10,18 +10,23 @@
 from __future__ import annotations
 
 import math
+import secrets
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 import click
+import msgspec
 from msgspec.structs import asdict, replace
 
 from quorate.base.errors import CallerError
 from quorate.base.plain_text import operands, printable
 from quorate.cli.connections.cluster_link import ClusterLink
+from quorate.cli.connections.link import Link
 from quorate.cli.data.bucket import changed, property_texts
 from quorate.cli.membership.transfers import watch_plan
 from quorate.dynamo.ring.buckets import DEFAULTS, NOTHING_SET, BucketSettings, BucketTable
+from quorate.node.indexes.declarations import IndexTable
+from quorate.node.users.users import DIGEST_BYTES, SALT_BYTES, PasswordHash, UserChange, Users
 
 _QUORUM: Final = ("n", "r", "w")
 _OTHERS: Final = ("conflicts", "ttl", "durability", "strict")
@@ -158,3 +163,48 @@ def _title(name: str) -> str:
 
 def _texts(values: Mapping[str, Any], names: tuple[str, ...] = _QUORUM + _OTHERS + _REGIONS) -> list[str]:
     return property_texts({name: values[name] for name in names})
+
+
+# Adds the users of a backup to the cluster. Users that the cluster already has stay as they are.
+
+
+def restore_users(users: Users, link: Link) -> list[str]:
+    """Add those of `users` that the cluster lacks, and return their names."""
+    present = link.document("KV.USERS")
+    added = sorted(name for name in users if name not in present)
+    for name in added:
+        user = users[name]
+        change = msgspec.json.encode(UserChange(user.read, user.write, user.admin))
+        for password in user.passwords or [_unusable_password()]:
+            text = f"{password.kind}:{password.salt.hex()}:{password.digest.hex()}"
+            link.document("KV.USER", "SET", name, change, text, write=True)
+        if not user.passwords:
+            click.echo(f"user {name}: this backup has no passwords. Run `quorate user password {name}`", err=True)
+    return added
+
+
+def _unusable_password() -> PasswordHash:
+    return PasswordHash("sha256", secrets.token_bytes(SALT_BYTES), secrets.token_bytes(DIGEST_BYTES))
+
+
+# Creates the indexes and change feeds of a backup in the target cluster, which then builds them.
+
+
+def restore_indexes(table: IndexTable, source: bytes, target: bytes, node: str, password: str | None) -> None:
+    """Create the indexes in `table`. If `source` is not empty, create only that bucket's indexes, on `target`.
+
+    The indexes of DynamoDB tables are skipped, because tables declare them from their own descriptions.
+    """
+    for bucket, indexes in table.items():
+        for index in indexes if source in (b"", bucket) else ():
+            if index.attributes:
+                continue
+            try:
+                with Link(node, password) as link:
+                    if index.is_feed:
+                        link.command("KV.FEED", "ON", target or bucket)
+                    else:
+                        link.command("KV.INDEX", "CREATE", target or bucket, index.name, index.field, index.type)
+            except CallerError as error:
+                name = printable(target or bucket)
+                click.echo(printable(f"bucket {name}: '{index.name}' was not created: {error}"), err=True)

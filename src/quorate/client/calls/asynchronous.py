@@ -27,7 +27,7 @@ from quorate.base.limits import (
 from quorate.client.connections.call_queue import CLOSED
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.opening import open_connection
-from quorate.client.connections.streams import LONG_TURN_MS, StreamNode, Traffic, now_ms
+from quorate.client.connections.streams import LONG_ITERATION_MS, StreamNode, Traffic, now_ms
 from quorate.client.policy.housekeeping import Timetable, learn_ring
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.retries import Operation, RetryBudget
@@ -51,26 +51,26 @@ class Session:
         self._budget = RetryBudget()
         self._attention = asyncio.Event()
         self._timetable = Timetable(now_ms())
-        self._keeper: asyncio.Task[None] | None = None
+        self._housekeeper: asyncio.Task[None] | None = None
         self._deserted: dict[int, StreamNode] = {}
         """For each slot, the node that still has a write whose caller was cancelled.
 
         The slot's next write goes to the same node, so that it cannot overtake the cancelled one.
         """
 
-    def call_keeper(self) -> None:
+    def wake_housekeeping(self) -> None:
         """Wake up the housekeeping task, or start it if there is none."""
         self._attention.set()
-        if self._keeper is None or self._keeper.done():
-            self._keeper = self.traffic.loop.create_task(self._keep_house())
+        if self._housekeeper is None or self._housekeeper.done():
+            self._housekeeper = self.traffic.loop.create_task(self._keep_house())
 
     def close(self) -> asyncio.Task[None] | None:
         """Close all connections, and return the cancelled housekeeping task. Call this in the session's own event
         loop."""
         self.closed = True
-        keeper, self._keeper = self._keeper, None
-        if keeper is not None:
-            keeper.cancel()
+        housekeeper, self._housekeeper = self._housekeeper, None
+        if housekeeper is not None:
+            housekeeper.cancel()
         for node in self.router.everyone():
             if node.opening is not None:
                 node.opening.cancel()
@@ -78,7 +78,7 @@ class Session:
             connection.abort(FailureKind.LOST, CLOSED)
         self.traffic.queue.close()
         self.traffic.forget()
-        return keeper
+        return housekeeper
 
     async def execute(self, command: Command, bucket: bytes, total_ms: float) -> Reply:
         """Run `command` within `total_ms`, with retries, and return its reply."""
@@ -124,7 +124,7 @@ class Session:
         node = self.router.choose(bucket, command)
         if self._deserted and command.safety is not Safety.READ:
             before = self._deserted.pop(command.slot, None)
-            if before is not None and not (before.in_doubt or before.silent_ms or before.retired):
+            if before is not None and not (before.suspected or before.silent_ms or before.retired):
                 return before
         return node
 
@@ -161,7 +161,7 @@ class Session:
                 if told_late(reply):
                     node.renew()
                 operation.failed(node, reply, attempt_ms, now_ms())
-                self.call_keeper()
+                self.wake_housekeeping()
             if self.closed:
                 raise operation.abandoned(CLOSED)
             now = now_ms()
@@ -225,7 +225,7 @@ class Session:
         self.traffic.connecting += 1
         try:
             await asyncio.wait([opening], timeout=timeout_ms / 1000)
-            if not opening.done() and now_ms() - began_ms > timeout_ms + LONG_TURN_MS:
+            if not opening.done() and now_ms() - began_ms > timeout_ms + LONG_ITERATION_MS:
                 # Wait again, because the event loop was too busy to work on the connection.
                 await asyncio.wait([opening], timeout=timeout_ms / 1000)
             # Keep waiting for a seed: before the ring is known, it may simply be very far away.
@@ -317,7 +317,7 @@ class Session:
                 task.cancel()
         for node in measured:
             if not node.measured:
-                node.doubt(began_ms)
+                node.suspect(began_ms)
         self.router.settle()
 
     async def learn_ring(self, timeout_ms: float) -> None:
@@ -366,7 +366,7 @@ class AsyncCalls:
         except BaseException:
             await self.close()
             raise
-        self._session.call_keeper()
+        self._session.wake_housekeeping()
 
     @property
     def cluster_id(self) -> str:
@@ -408,7 +408,7 @@ class AsyncCalls:
             session = Session(self._seeds, self._password, before.router.renewed(), self._tls)
             session.closed = before.closed
             if not session.closed:
-                session.call_keeper()
+                session.wake_housekeeping()
             for other in list(self._sessions):
                 if other.is_closed():
                     del self._sessions[other]

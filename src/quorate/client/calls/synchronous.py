@@ -50,23 +50,23 @@ class Session:
         self._tls = tls
         self._timetable = Timetable(now_ms())
         self._attention: SimpleQueue[None] = SimpleQueue()
-        self._keeper: Thread | None = None
+        self._housekeeper: Thread | None = None
 
     def handshake(self) -> Handshake:
         """Return the handshake for a new connection. It includes the cluster's id as soon as the ring is known."""
         return Handshake(self._password, self.router.cluster_id, self._tls)
 
-    def call_keeper(self) -> None:
+    def wake_housekeeping(self) -> None:
         """Wake up the housekeeping thread, or start it if there is none."""
         if self._attention.empty():
             self._attention.put(None)
-        if self._keeper is None or not self._keeper.is_alive():
-            self._keeper = Thread(
+        if self._housekeeper is None or not self._housekeeper.is_alive():
+            self._housekeeper = Thread(
                 target=_keep_house, args=(weakref.ref(self), self._attention), name="quorate-client", daemon=True
             )
             # No thread can start while the interpreter shuts down, and calls work without housekeeping.
             with contextlib.suppress(RuntimeError):
-                self._keeper.start()
+                self._housekeeper.start()
 
     def keep_house(self) -> float:
         """Do the housekeeping that is due, such as polls and probes. Return the seconds until more may be due."""
@@ -135,7 +135,7 @@ class Session:
                 answers.get(timeout=wait_ms / 1000)
         for node in measured:
             if not node.measured:
-                node.doubt(began_ms)
+                node.suspect(began_ms)
         self.router.settle()
 
     def _ask_beside(
@@ -213,7 +213,7 @@ class SyncCalls:
         except BaseException:
             session.close()
             raise
-        session.call_keeper()
+        session.wake_housekeeping()
 
     def close(self) -> None:
         """Close everything. Calls that are under way on other threads end in their own time."""
@@ -243,7 +243,7 @@ class SyncCalls:
                     operation.succeeded(node)
                     return reply
                 operation.failed(node, reply, limit_ms, now_ms())
-                session.call_keeper()
+                session.wake_housekeeping()
             if session.closed:
                 raise operation.abandoned("the client was closed")
             now = now_ms()
@@ -257,7 +257,7 @@ class SyncCalls:
             session = Session(self._seeds, self._password, inherited.router.renewed(), self._tls)
             session.closed = inherited.closed
             if not session.closed:
-                session.call_keeper()
+                session.wake_housekeeping()
             self._session = session
             inherited.disown()
         return session

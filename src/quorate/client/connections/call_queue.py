@@ -21,10 +21,10 @@ FULL: Final = f"{CALLS_WAITING_MAX} other calls of this client are waiting alrea
 class Waiting:
     """A queued call. Its future resolves to "" when the call may proceed, or to the reason why it has failed."""
 
-    __slots__ = ("patience_ms", "since_ms", "turn", "until_ms")
+    __slots__ = ("admission", "patience_ms", "since_ms", "until_ms")
 
-    def __init__(self, turn: asyncio.Future[str], since_ms: float, patience_ms: float, until_ms: float) -> None:
-        self.turn = turn
+    def __init__(self, admission: asyncio.Future[str], since_ms: float, patience_ms: float, until_ms: float) -> None:
+        self.admission = admission
         self.since_ms = since_ms
         self.patience_ms = patience_ms
         self.until_ms = until_ms
@@ -46,12 +46,12 @@ class CallQueue:
         self._look_at_ms = inf
         """No queued call times out before this time, so `give_up` can skip its search until then."""
 
-    def join(self, turn: asyncio.Future[str], now_ms: float, patience_ms: float, retry: bool) -> None:
+    def join(self, admission: asyncio.Future[str], now_ms: float, patience_ms: float, retry: bool) -> None:
         """Add a call at the end of the queue, or at the front if it is a `retry`, which waits at most `patience_ms`."""
         if len(self.calls) >= CALLS_WAITING_MAX:
-            turn.set_result(FULL)
+            admission.set_result(FULL)
             return
-        waiting = Waiting(turn, now_ms, patience_ms, now_ms + (patience_ms if retry else CALL_WAITING_MAX_MS))
+        waiting = Waiting(admission, now_ms, patience_ms, now_ms + (patience_ms if retry else CALL_WAITING_MAX_MS))
         if retry:
             self.calls.appendleft(waiting)
         else:
@@ -61,9 +61,9 @@ class CallQueue:
     def let_in(self, room: int, now_ms: float) -> None:
         """Admit up to `room` calls from the front of the queue."""
         while room > 0 and self.calls:
-            turn = self.calls.popleft().turn
-            if not turn.done():
-                turn.set_result("")
+            admission = self.calls.popleft().admission
+            if not admission.done():
+                admission.set_result("")
                 self.moved_ms = now_ms
                 room -= 1
 
@@ -75,19 +75,19 @@ class CallQueue:
         self._look_at_ms = inf
         for waiting in self.calls:
             gives_up_ms = waiting.gives_up_ms(self.moved_ms)
-            if waiting.turn.done():
+            if waiting.admission.done():
                 continue  # The caller has cancelled this call.
             if gives_up_ms > now_ms:
                 left.append(waiting)
                 self._look_at_ms = min(self._look_at_ms, gives_up_ms)
             else:
                 waited_ms = now_ms - waiting.since_ms
-                waiting.turn.set_result(f"for {waited_ms:.0f} ms the client had no room for another call")
+                waiting.admission.set_result(f"for {waited_ms:.0f} ms the client had no room for another call")
         self.calls = left
 
     def close(self) -> None:
         """Fail all queued calls, because the client is being closed."""
         while self.calls:
-            turn = self.calls.popleft().turn
-            if not turn.done():
-                turn.set_result(CLOSED)
+            admission = self.calls.popleft().admission
+            if not admission.done():
+                admission.set_result(CLOSED)

@@ -37,7 +37,7 @@ from quorate.client.wire.protocol import AttemptFailure, FailureKind, Reply, sen
 
 _SWEEP_INTERVAL_S: Final = 0.01
 _SWEEP_MISSED_MS: Final = 1_000
-LONG_TURN_MS: Final = 30
+LONG_ITERATION_MS: Final = 30
 """If a sweep or a write is delayed by more than this, the event loop was busy, and the node is not to blame."""
 
 
@@ -93,15 +93,15 @@ class Traffic:
     async def room(self, timeout_ms: float, retry: bool = True) -> str:
         """Wait in the queue until another request may be sent. Return "" then, or the reason why the wait has
         failed."""
-        turn: asyncio.Future[str] = self.loop.create_future()
-        self.queue.join(turn, now_ms(), timeout_ms, retry)
+        admission: asyncio.Future[str] = self.loop.create_future()
+        self.queue.join(admission, now_ms(), timeout_ms, retry)
         if self.in_flight < CALLS_IN_FLIGHT_MAX and len(self.queue.calls) == 1:
             self.loop.call_soon(self.admit)
         self.watch()
         try:
-            return await turn
+            return await admission
         except BaseException:
-            turn.cancel()
+            admission.cancel()
             self.admit()
             raise
 
@@ -152,7 +152,7 @@ class Traffic:
     def _sweep(self, planned_ms: float) -> None:
         self.sweep_planned = False
         now = now_ms()
-        late = now - planned_ms > LONG_TURN_MS
+        late = now - planned_ms > LONG_ITERATION_MS
         if late:
             self.queue.moved_ms = now
         # After a long loop iteration, replies may have arrived but still be unread, so no call times out yet.
@@ -290,7 +290,7 @@ class Connection:
     def flush(self) -> None:
         """Write all queued requests to the socket."""
         try:
-            if self._out and now_ms() - self._out_since_ms > LONG_TURN_MS:
+            if self._out and now_ms() - self._out_since_ms > LONG_ITERATION_MS:
                 self._date_anew()
             out, self._out = self._out, []
             if self._transport is not None and out:

@@ -121,8 +121,8 @@ def _sources(router: Router[NodeT], seeds: Sequence[str], to_close: list[NodeT])
     asked_before = {node.address: node for node in to_close}
     strangers = [asked_before.get(address) or router.make_node(address) for address in seeds if address not in known]
     to_close[:] = [*(node for node in to_close if node not in strangers), *strangers]
-    healthy = [node for node in nodes if not node.in_doubt]
-    return healthy + gateway + strangers + [node for node in nodes if node.in_doubt]
+    healthy = [node for node in nodes if not node.suspected]
+    return healthy + gateway + strangers + [node for node in nodes if node.suspected]
 
 
 def _in_words(failure: AttemptFailure) -> str:

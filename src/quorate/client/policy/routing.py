@@ -36,7 +36,7 @@ from quorate.base.limits import (
     SLOTS,
 )
 from quorate.client.policy.regions import Regions, Schemes, replicas_and_regions
-from quorate.client.wire.protocol import NO_SLOT, NODE_IN_DOUBT, AttemptFailure, Command, FailureKind, Safety
+from quorate.client.wire.protocol import NO_SLOT, SUSPECTS_NODE, AttemptFailure, Command, FailureKind, Safety
 from quorate.client.wire.ring_reply import Placement
 from quorate.dynamo.ring.buckets import default_properties
 from quorate.dynamo.ring.regions import RegionalLists, nodes_of_largest, regions_of
@@ -65,7 +65,6 @@ class Node:
         "distance_ms",
         "failures",
         "host",
-        "in_doubt",
         "in_flight",
         "latency_ms",
         "measured",
@@ -73,6 +72,7 @@ class Node:
         "probe_at_ms",
         "samples",
         "silent_ms",
+        "suspected",
     )
 
     def __init__(self, address: str) -> None:
@@ -90,7 +90,7 @@ class Node:
         """The rank of the node's region by distance. It is 0 for the client's own region."""
         self.in_flight = 0
         """Requests that the node has not answered, including those whose callers have given up."""
-        self.in_doubt = False
+        self.suspected = False
         self.failures = 0
         """The number of consecutive failed attempts at this node."""
         self.probe_at_ms = 0.0
@@ -132,7 +132,7 @@ class Node:
         if self.abroad:
             self.latency_ms = 3 * distance_ms  # Connecting takes two more round trips.
         elif not self.failures:
-            self.in_doubt = distance_ms >= FAR_MS
+            self.suspected = distance_ms >= FAR_MS
 
     def connect_ms(self, attempt_ms: float, trips: int = 3) -> float:
         """Return the time limit for connecting, which takes `trips` round trips, in an attempt limited to
@@ -147,10 +147,10 @@ class Node:
     def worked(self) -> None:
         """Record a successful request, which ends any suspicion of the node."""
         self.failures = 0
-        self.in_doubt = False
+        self.suspected = False
 
-    def doubt(self, now_ms: float) -> None:
-        self.in_doubt = True
+    def suspect(self, now_ms: float) -> None:
+        self.suspected = True
         delay_ms = min(RECONNECT_DELAY_MAX_MS, RECONNECT_DELAY_MIN_MS << min(self.failures, 16))
         self.failures += 1
         self.probe_at_ms = now_ms + delay_ms
@@ -158,7 +158,7 @@ class Node:
     def probed(self) -> None:
         """Record an answered probe, so that the node gets requests again. `failures` stays, so a relapse backs off
         longer."""
-        self.in_doubt = False
+        self.suspected = False
 
 
 NodeT = TypeVar("NodeT", bound=Node)
@@ -240,7 +240,7 @@ class Router(Generic[NodeT]):
             router.install(view.ring, None, self._default_n, self._defaults)
             for address, node in router.nodes.items():
                 if (known := self.nodes.get(address)) is not None:
-                    node.in_doubt, node.distance_ms, node.measured = known.in_doubt, known.distance_ms, known.measured
+                    node.suspected, node.distance_ms, node.measured = known.suspected, known.distance_ms, known.measured
                     node.latency_ms = known.distance_ms if known.abroad else 0.0
             router.regions.own = self.regions.own
             router.settle()
@@ -311,7 +311,7 @@ class Router(Generic[NodeT]):
                 except CallerError:
                     continue
                 node.distance_ms = distance_ms
-                node.in_doubt = unproven or (only is not None and distance_ms >= FAR_MS)
+                node.suspected = unproven or (only is not None and distance_ms >= FAR_MS)
             nodes[member.client_address] = by_number[member.number] = node
             by_region[member.region if only is None else only].append(node)
         departed = [node for address, node in self.nodes.items() if address not in nodes]
@@ -361,7 +361,7 @@ class Router(Generic[NodeT]):
         replicas = self.replicas(bucket, command.slot)
         if command.safety is Safety.ONCE and command.slot != NO_SLOT and replicas:
             first = replicas[0]
-            if not first.in_doubt and first not in tried:
+            if not first.suspected and first not in tried:
                 return first
         return self.pick(replicas, tried)
 
@@ -374,7 +374,7 @@ class Router(Generic[NodeT]):
         best = None
         best_score = 0.0
         for node in replicas:
-            if node.in_doubt or node in tried:
+            if node.suspected or node in tried:
                 continue
             score = (node.latency_ms + node.silent_ms) * (node.in_flight + _BALANCE)
             if best is None or score < best_score:
@@ -382,11 +382,11 @@ class Router(Generic[NodeT]):
         if best is not None:
             return best
         everyone = self.nodes.values()
-        if all(node.in_doubt for node in everyone):
+        if all(node.suspected for node in everyone):
             if self.gateway is not None and self.gateway not in tried:
                 return self.gateway
             return min((node for node in everyone if node not in tried), key=_probe_time, default=None)
-        others = [node for node in everyone if not node.in_doubt and node not in tried]
+        others = [node for node in everyone if not node.suspected and node not in tried]
         if len(self.regions.nodes) > 1 and others:
             preferred = replicas[0].abroad if replicas else -1
             ranks = [(node.abroad == preferred, node.abroad, not node.measured) for node in others]
@@ -436,24 +436,24 @@ class Router(Generic[NodeT]):
 
     def failed(self, node: Node, failure: AttemptFailure, attempt_ms: float, now_ms: float) -> None:
         """Record a failed attempt: suspect `node` if it is to blame, or else count the wasted time as its latency."""
-        if failure.kind in NODE_IN_DOUBT:
-            if not node.in_doubt:
-                node.doubt(now_ms)
+        if failure.kind in SUSPECTS_NODE:
+            if not node.suspected:
+                node.suspect(now_ms)
             self.ring_wanted = True
         if failure.kind not in (FailureKind.NOT_SENT, FailureKind.NO_ROOM, FailureKind.LOST, FailureKind.DENIED):
             node.observe(max(attempt_ms, node.latency_ms, node.distance_ms))
 
     def due_probes(self, now_ms: float) -> list[NodeT]:
         """Return the suspected nodes that should be probed now, and schedule their next probes with backoff."""
-        due = [node for node in self.nodes.values() if node.in_doubt and node.probe_at_ms <= now_ms]
-        if due and self.gateway is not None and all(node.in_doubt for node in self.nodes.values()):
+        due = [node for node in self.nodes.values() if node.suspected and node.probe_at_ms <= now_ms]
+        if due and self.gateway is not None and all(node.suspected for node in self.nodes.values()):
             chosen = min(due, key=_failures)
-            chosen.doubt(now_ms)
+            chosen.suspect(now_ms)
             for node in due:
                 node.probe_at_ms = chosen.probe_at_ms
             return [chosen]
         for node in due:
-            node.doubt(now_ms)
+            node.suspect(now_ms)
         return due
 
     def fade(self, now_ms: float) -> None:
@@ -471,7 +471,7 @@ class Router(Generic[NodeT]):
 
     def next_probe_ms(self) -> float | None:
         """Return the time of the next probe, or None if no node is suspected."""
-        return min((node.probe_at_ms for node in self.nodes.values() if node.in_doubt), default=None)
+        return min((node.probe_at_ms for node in self.nodes.values() if node.suspected), default=None)
 
 
 def _score(node: Node) -> float:

@@ -64,7 +64,7 @@ class FailureKind(Enum):
 MAY_BE_DONE: Final = (FailureKind.LOST, FailureKind.TIMED_OUT, FailureKind.UNKNOWN, FailureKind.MALFORMED)
 """Failures after which the outcome of a write is unknown."""
 
-NODE_IN_DOUBT: Final = (
+SUSPECTS_NODE: Final = (
     FailureKind.NOT_SENT,
     FailureKind.LOST,
     FailureKind.TIMED_OUT,

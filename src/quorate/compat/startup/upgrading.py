@@ -34,7 +34,7 @@ from quorate.server.cluster.cluster_file import ClusterFile, read_cluster_file, 
 from quorate.server.cluster.identity import given_cluster, identify
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import Candidate, DataDirectory
-from quorate.server.network.peer_certificate import peer_tls
+from quorate.server.network.certificates import peer_tls
 
 log = logging.getLogger("quorate.server")
 

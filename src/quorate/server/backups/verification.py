@@ -29,10 +29,10 @@ _KEYS_LISTED_MAX: Final = 20
 def _noted_trace(backup: Backup) -> Callable[[bytes], int]:
     """Return a function that gives `ANY` for a bucket whose records may lack transaction traces, and 0 for others."""
     notes = [part.noted_traces() for part in backup.readable.values()]
-    generations = backup.newest.cluster().bucket_epochs
+    epochs = backup.newest.cluster().bucket_epochs
     all_before = max(one.all_before for one in notes)
     noted = {bucket for one in notes for bucket, trace in one.buckets.items() if trace == ANY}
-    return lambda name: ANY if generations.entry(name).live < all_before or generations.live(name) in noted else 0
+    return lambda name: ANY if epochs.entry(name).live < all_before or epochs.live(name) in noted else 0
 
 
 def read_records(backup: Backup, on_partition: Callable[[int], None] = lambda partition: None) -> None:

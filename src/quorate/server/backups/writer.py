@@ -89,7 +89,7 @@ class PartWriter:
         lower_thread_priority(NICENESS)
         try:
             self._check_folder()
-            self._claim_folder()
+            self._mark_folder()
             self._remove_unfinished()
             shutil.rmtree(copy, ignore_errors=True)
             copy_store(copy)
@@ -123,7 +123,7 @@ class PartWriter:
                     )
                 return
 
-    def _claim_folder(self) -> None:
+    def _mark_folder(self) -> None:
         """Mark the folder as belonging to this cluster, or fail if another cluster has done so first.
 
         The mark is a renamed directory, which cannot replace an existing one. So only one of two clusters can win a

@@ -24,9 +24,8 @@ from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory
 from quorate.server.directory.newer_data import refuse_newer
 from quorate.server.directory.worker_directory import read_host_file
-from quorate.server.network.certificates import ClientTls
-from quorate.server.network.listeners import bind
-from quorate.server.network.peer_certificate import peer_tls
+from quorate.server.network.certificates import ClientTls, peer_tls
+from quorate.server.network.client_ports import bind
 from quorate.server.settings.own_addresses import settle_addresses
 
 

@@ -54,9 +54,8 @@ from quorate.server.directory.data_directory import (
     Identity,
     new_id,
 )
-from quorate.server.network.certificates import ClientTls
-from quorate.server.network.listeners import bind
-from quorate.server.network.peer_certificate import peer_tls
+from quorate.server.network.certificates import ClientTls, peer_tls
+from quorate.server.network.client_ports import bind
 from quorate.server.runtime.output import EventWriter, log_name, set_up_logging
 from quorate.server.runtime.stopping import unless_stopped, watch_stop
 

@@ -21,8 +21,7 @@ from quorate.api.http.routes import HEALTH, ROUTES
 from quorate.api.http.server import HttpServer
 from quorate.node.store import Store
 from quorate.server.network.certificates import ClientTls
-from quorate.server.network.client_ports import open_port
-from quorate.server.network.listeners import bind
+from quorate.server.network.client_ports import bind, open_port
 
 CONNECTIONS_MAX: Final = 64
 """The limit of HTTP connections. It is low, because only health probes connect to a waiting node."""

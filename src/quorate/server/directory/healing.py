@@ -18,8 +18,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from quorate.adapters.storage.directory_check import broken_files, put_back
 from quorate.adapters.storage.failures import open_error
-from quorate.adapters.storage.file_check import broken_files, put_back
 from quorate.adapters.storage.log_sync import Deliver
 from quorate.adapters.storage.lost_writes import LOST_WRITES_NAME
 from quorate.adapters.storage.rocksdb import RocksDbEngine
@@ -104,7 +104,7 @@ class StoreHealing:
 
     async def watch(self, node: Node, engine: RocksDbEngine, stopping: asyncio.Event) -> None:
         """Report damage, and set `stopping` to have it healed. Run as a task once the node has started."""
-        damage, refilling = node.storage.records.damage, bool(node.bootstrap.partitions)
+        damage, bootstrapping = node.storage.records.damage, bool(node.bootstrap.partitions)
         before = ""
         while True:
             found = ""
@@ -124,7 +124,7 @@ class StoreHealing:
                     stopping.set()
                     return
             else:
-                damage.notice = await self._look_at_kept(node, refilling)
+                damage.notice = await self._look_at_kept(node, bootstrapping)
             before = found
             await asyncio.sleep(CHECK_INTERVAL_S)
 
@@ -145,12 +145,12 @@ class StoreHealing:
             return f"the store is damaged ({found}), and cannot be rebuilt: {self._obstacle}. Fix that and restart"
         return f"the store is damaged ({found}). The node restarts to rebuild it"
 
-    async def _look_at_kept(self, node: Node, refilling: bool) -> str:
+    async def _look_at_kept(self, node: Node, bootstrapping: bool) -> str:
         """Remove the kept damaged files once they are no longer needed. Return the notice for `quorate status`."""
         if await asyncio.to_thread(self._kept.exists):
             if node.bootstrap.partitions or not node.serves:
                 return "the store was damaged and has been rebuilt. The node is being filled from the other replicas"
-            if not refilling or node.bootstrap.without_source or not _all_are_replicated(node):
+            if not bootstrapping or node.bootstrap.without_source or not _all_are_replicated(node):
                 return (
                     "the store was damaged and has been rebuilt, but keys without another intact replica may be lost. "
                     f"Restore them with `quorate restore --merge`, then delete {self._kept}"

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import socket
 from collections.abc import Callable
 from typing import Final, Literal, Protocol
 
+from quorate._platform import command_that_shows_listener
 from quorate.api.http.problems import Problem, raw_answer
 from quorate.api.resp import replies
+from quorate.base.errors import StartupError
 from quorate.base.limits import TLS_HANDSHAKES_MAX
 from quorate.server.network.certificates import ClientTls
 from quorate.server.network.tls_port import TlsPort
+from quorate.server.settings.addresses import parse_address
 
 REFUSALS: Final = {
     "redis": replies.error("NOTLS", "this port accepts TLS connections only"),
@@ -47,3 +51,43 @@ async def open_port(
         count,
         min(backlog, TLS_HANDSHAKES_MAX),
     )
+
+
+# Binds listening sockets. This happens first, so that a port in use refuses a start before it has changed anything.
+
+BACKLOG = 1024
+
+
+def bind(address: str, what: str) -> socket.socket:
+    """Return a socket that listens on `address` ("host:port"). Raises `StartupError` if the address is unavailable."""
+    host, port = parse_address(address, what)
+    try:
+        family, kind, protocol, _, resolved = socket.getaddrinfo(
+            host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+        )[0]
+        listener = socket.socket(family, kind, protocol)
+    except OSError as error:
+        raise StartupError(f"cannot listen for {what}s on {address}: {error.strerror}") from None
+    try:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if family == socket.AF_INET6:
+            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        listener.bind(resolved)
+        # Listen now to detect a port in use: with SO_REUSEADDR, binding alone may succeed for two sockets.
+        listener.listen(BACKLOG)
+        listener.setblocking(False)
+    except OSError as error:
+        listener.close()
+        raise StartupError(f"cannot listen for {what}s on {address}: {_words(error, port)}") from None
+    return listener
+
+
+def _words(error: OSError, port: int) -> str:
+    if error.errno == errno.EADDRINUSE:
+        command = command_that_shows_listener(port)
+        return f"port {port} is in use; stop what uses it (`{command}` names it), or use another port"
+    if error.errno == errno.EADDRNOTAVAIL:
+        return "this machine has no such address"
+    if error.errno in (errno.EACCES, errno.EPERM):
+        return f"port {port} needs privileges that this user has not; use one above 1023"
+    return (error.strerror or str(error)).lower()

@@ -21,7 +21,7 @@ from typing import Any, Final
 from quorate.base.limits import CLIENT_GOODBYE_TIMEOUT_MS, CLIENT_HANDSHAKE_TIMEOUT_MS, TLS_STRANGER_BYTES
 
 TLS_HANDSHAKE: Final = b"\x16"
-_ACCEPTED_IN_A_TURN: Final = 16
+_ACCEPTED_PER_ITERATION: Final = 16
 _PAUSE_S: Final = 1.0
 _READ_BYTES: Final = 65_536
 
@@ -74,7 +74,7 @@ class TlsPort:
         self._loop.add_reader(self._listener, self._accept)
 
     def _accept(self) -> None:
-        for _ in range(_ACCEPTED_IN_A_TURN):
+        for _ in range(_ACCEPTED_PER_ITERATION):
             try:
                 client, _ = self._listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):

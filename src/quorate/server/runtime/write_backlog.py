@@ -15,7 +15,7 @@ SLOW_TRANSFERS_AT: Final = 0.4
 """At this share of the backlog that makes RocksDB block, the node slows down background transfers."""
 SLOW_DOWN_AT: Final = 0.55
 """At this share of the backlog that makes RocksDB block, the node refuses clients' writes as overloaded."""
-FENCE_AT: Final = 0.75
+READ_ONLY_AT: Final = 0.75
 """At this share of the backlog, the node also refuses writes from other nodes, which store hints instead."""
 _REASON: Final = "the disk cannot keep up with the writes"
 
@@ -25,7 +25,7 @@ log = logging.getLogger("quorate.storage")
 def limit_writes(node: Node, backlog: float) -> None:
     node.load.transfers.share.disk_is_behind = backlog >= SLOW_TRANSFERS_AT
     node.coordinator.write_holds.slow_down(backlog >= SLOW_DOWN_AT)
-    if backlog >= FENCE_AT:
+    if backlog >= READ_ONLY_AT:
         if node.read_only_mode.enter(Cause.DISK_BEHIND, _REASON):
             log.warning("not accepting writes for now: %s", _REASON)
     elif backlog < SLOW_DOWN_AT and node.read_only_mode.lift(Cause.DISK_BEHIND):

@@ -43,7 +43,7 @@ def read(shard: Shard, keys: list[bytes]) -> Iterator[Content]:
     planned = plans(server, kinds, room)
     requests = ((_first_page(kinds[key], key, plan), plan.reply_bytes) for key, plan in planned.items())
     for key, left, page in zip(keys, heads[1::2], server.each_within(requests, room.page_bytes), strict=True):
-        commands = _commands(server, key, (kinds[key], left, page), planned[key], shard.has_field_lifetimes)
+        commands = _commands(server, key, (kinds[key], left, page), planned[key], shard.has_field_ttls)
         yield Content(key, kinds[key], _expiry_ms(left, now_ms), commands)
 
 
@@ -98,7 +98,7 @@ def _first_page(kind: Any, key: bytes, plan: Plan) -> Command:
 
 
 def _commands(
-    server: Server, key: bytes, replies: tuple[Any, Any, Any], plan: Plan, field_lifetimes: bool
+    server: Server, key: bytes, replies: tuple[Any, Any, Any], plan: Plan, field_ttls: bool
 ) -> Iterator[Command]:
     kind, left, page = server.checked(replies[0]), server.checked(replies[1]), replies[2]
     if kind == b"none" or left == -2:
@@ -110,7 +110,7 @@ def _commands(
             registers = hyperloglogs.registers_in(page)
             yield (b"SET", key, page) if registers is None else _put_registers(key, registers)
     elif kind in _SCANS:
-        yield from _members(server, key, kind, server.checked(page), plan.pace, field_lifetimes and kind == b"hash")
+        yield from _members(server, key, kind, server.checked(page), plan.pace, field_ttls and kind == b"hash")
     elif kind == b"list":
         for elements in pages(server, page, partial(_elements_after, key), plan.pace):
             yield from _writes(b"RPUSH", key, elements)
@@ -124,15 +124,13 @@ def _put_registers(key: bytes, registers: bytes) -> Command:
     return b"KV.PUT", key, hyperloglogs.document_of(registers), b"TYPE", hyperloglogs.MEDIA_TYPE
 
 
-def _members(
-    server: Server, key: bytes, kind: bytes, page: Any, pace: Pace, field_lifetimes: bool
-) -> Iterator[Command]:
+def _members(server: Server, key: bytes, kind: bytes, page: Any, pace: Pace, field_ttls: bool) -> Iterator[Command]:
     scan, add = _SCANS[kind]
     while True:
         cursor, words = page
         if kind == b"zset":
             words[::2], words[1::2] = [repr(float(score) + 0.0).encode() for score in words[1::2]], words[::2]
-        if field_lifetimes and words:
+        if field_ttls and words:
             fields = words[::2]
             if max(server.call(b"HPTTL", key, b"FIELDS", b"%d" % len(fields), *fields)) >= 0:
                 raise KeyRefused("fields of this hash have lifetimes of their own, which Quorate cannot store")

@@ -21,7 +21,7 @@ from quorate.cli.import_export.settings import RedisTls
 PORT_DEFAULT = 6379
 CONNECT_TIMEOUT_S = 5.0
 Address = tuple[str, int]
-_HASHES_WITH_LIFETIMES = ("subexpiry", "keys_with_volatile_items")
+_HASHES_WITH_TTLS = ("subexpiry", "keys_with_volatile_items")
 """The INFO fields in which Redis and Valkey count the hashes whose fields expire."""
 _MAY_NEED_TLS = "If this port needs TLS, use rediss://"
 _MAY_NEED_CERTIFICATE = "If Redis asks for a client certificate, give one with --redis-certificate and --redis-key"
@@ -37,7 +37,7 @@ class Shard(NamedTuple):
     keys: int
     has_expiry_times: bool
     """True if the server has PEXPIRETIME. Before Redis 7, it reports only a key's remaining time."""
-    has_field_lifetimes: bool
+    has_field_ttls: bool
 
 
 class Source:
@@ -118,7 +118,7 @@ class Source:
         # Empty databases count too: an earlier run may have copied keys from them.
         for database in range(DATABASES) if self.database is None else wanted:
             counts = dict(pair.split("=", 1) for pair in info.get(f"db{database}", "keys=0").split(","))
-            expiring_fields = any(counts.get(name, "0") != "0" for name in _HASHES_WITH_LIFETIMES)
+            expiring_fields = any(counts.get(name, "0") != "0" for name in _HASHES_WITH_TTLS)
             server = self._server(address, database, self.run_ids[-1])
             self.shards.append(Shard(address, database, server, health, int(counts["keys"]), recent, expiring_fields))
 

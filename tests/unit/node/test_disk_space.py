@@ -7,8 +7,8 @@ import pytest
 from quorate.base.limits import MIB
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.node.disk_space import keep_reserve
 from quorate.node.reports.compaction import Room
-from quorate.server.runtime.disk_reserve import keep_reserve
 from tests.unit.isolated_sessions import Clients
 
 GIB = 1024 * MIB
