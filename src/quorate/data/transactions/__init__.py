@@ -1,6 +1,9 @@
-"""Transactions in `conflicts=none` buckets.
+"""Runs commands, `MULTI` and scripts as optimistic transactions in `conflicts=none` buckets.
 
-`runner` reads the keys, runs the operations on copies in a `workspace`, and has `commit` write what the `drafts` have
-recorded. `attempts` repeats it after a lost race, and `locks` orders the transactions of one node. `many_keys` has the
-commands that need no copies.
+Read `runner` first. It reads the keys, runs the operations on copies in a `workspace`, and commits what the `drafts`
+have recorded. `attempts` retries after a lost race, and `locks` orders the transactions of one node. `many_keys` has
+the commands that need no copies.
+
+A transaction has no effect outside its workspace before it commits, and commits only if every key that it used still
+has the version that it read.
 """

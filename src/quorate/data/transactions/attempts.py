@@ -1,8 +1,8 @@
 """The attempts at one transaction: how it reads, how it commits, and when it gives up.
 
-The first attempt is optimistic, and starts from guesses (`node.transactions.speculative_reads`): only a commit or
-`confirm` shows that they were right. After a lost race, the transaction takes a ticket, and reserves its keys as it
-reads them (`node.transactions.lock_table`). The oldest ticket goes first, so every transaction gets through.
+The first attempt starts from speculative reads of local copies, which only a commit or `confirm` validates. After a
+lost race, the transaction takes a ticket, and locks its keys as it reads them (`node.transactions.lock_table`). The
+oldest ticket goes first, so no transaction starves.
 """
 
 from __future__ import annotations
@@ -28,23 +28,26 @@ T = TypeVar("T", bound=PutResult | CommitResult)
 
 CONTENDED: Final = Failure("overloaded", "not done: other clients keep changing these keys", [], 10)
 _ATTEMPTS_MIN: Final = 3
-"""Even for a transaction so large that each takes longer than `ISOLATED_MS_MAX`."""
+"""Every transaction gets this many attempts, even if each takes longer than `ISOLATED_MS_MAX`."""
 _LEASE_MS_PER_KEY_MAX: Final = 30
 _LEASE_PER_AGE: Final = 4
 _TICKET_RANDOM_BITS: Final = 20
 _THRIFTY_RACES_MAX: Final = 2
-"""After so many lost races, a transaction reserves all its keys, and no longer guesses."""
+"""After this many lost races, a transaction locks all its keys, and stops reading speculatively."""
 
 
 class Attempts:
-    """`session` must be allowed to read and write all keys. Call `end` afterwards, also after a failure."""
+    """Reads and commits for one transaction, and keeps its ticket and locks from one attempt to the next.
+
+    `session` must be allowed to read and write all keys. Call `end` afterwards, also after a failure.
+    """
 
     def __init__(self, session: Session, began_ms: float, guesses: bool = False, reserves: bool = True) -> None:
         self._session = session
         self._database = session.database
         self._began_ms = began_ms
         self._queued_ms = 0
-        """Its age when it last waited for a large transaction. The time limit counts from there."""
+        """The transaction's age when it last waited for a large one. Its time limit counts from there."""
         self._count = 0
         self._reserves = reserves
         self._ticket = 0
@@ -53,24 +56,25 @@ class Attempts:
         self.lost_races = 0
         self._may_guess = guesses
         self.has_guessed = False
-        """Since the last lost race, or `stop_guessing`."""
+        """True if the current attempt has used a speculative read."""
         self.doubt: Doubt | None = None
-        """Set if the outcome of a commit is unknown after `resolve_ms`. The caller must `close` it."""
+        """Set if a commit's outcome is still unknown after the session's `resolve_ms`. The caller must `close` it."""
 
     def begin(self) -> None:
-        """Begin another attempt. Raises `Failed` if there have been enough."""
+        """Count another attempt. Raises `Failed` if the transaction has used up its attempts or its time."""
         self._count += 1
         is_late = self._waited_ms() - self._queued_ms > limits.ISOLATED_MS_MAX and self._count > _ATTEMPTS_MIN
         if is_late or self.lost_races >= limits.ISOLATED_ATTEMPTS_MAX:
             raise Failed(CONTENDED)
 
     def stop_guessing(self) -> None:
-        """The next attempt reads from a majority. If this one has guessed, it does not count."""
+        """Read from a majority from now on. An attempt that used speculative reads does not count against the limit."""
         self._count -= self.has_guessed
         self._may_guess = self.has_guessed = False
 
     def take_ticket(self, last: bool = False) -> bool:
-        """`last`: as of now, whatever its age. False: it has one already, or cannot reserve keys."""
+        """Take a ticket by the transaction's age, or with `last` the youngest one. False if it has one or may not
+        lock."""
         if not self._reserves or self._ticket:
             return False
         began_ms = self._database.clock.wall_ms() - (0 if last else self._waited_ms())
@@ -78,9 +82,9 @@ class Attempts:
         return True
 
     async def wait_for_turn(self, keys: Sequence[Key], among: int) -> bool:
-        """Reserve these keys before reading any: while it waits for one, an older transaction may change the others.
+        """Lock these keys before reading any other, which an older transaction could change during the wait.
 
-        True if it has waited for a large transaction.
+        Returns True if it had to wait for a large transaction.
         """
         queued_ms = self._queued_ms
         if self._ticket:
@@ -92,12 +96,12 @@ class Attempts:
         self.has_guessed = False
         self._database.store.count("transaction_retries")
         self.take_ticket()
-        # The first retries go immediately. Later ones are probably waiting for a node to be replaced.
+        # The first two retries are immediate. Later ones back off, as a failed node is the likely cause.
         delay_ms = self._database.random() * max(0, self.lost_races - 2) if self._ticket else 0
         await self._session.pause(delay_ms)
 
     def only_guesses(self, among: int) -> bool:
-        """True if `read` would reserve no key, and begin with a `guess`, which needs no wait."""
+        """True if `read` would lock no key and try a speculative read first, which needs no wait."""
         return self._may_guess and not self._ticket and self._is_thrifty(among)
 
     def guess(self, key: Key) -> GetResult | None:
@@ -109,7 +113,7 @@ class Attempts:
         return among <= limits.FAN_OUT_REQUESTS_MAX and self.lost_races < _THRIFTY_RACES_MAX
 
     async def read(self, key: Key, among: int, is_contended: bool = True) -> GetResult:
-        """`among`: how many keys this attempt reads. A small transaction at first reserves only contended keys."""
+        """Read one of this attempt's `among` keys. A small transaction at first locks only the contended ones."""
         found = None
         is_thrifty = self._is_thrifty(among)
         guesses = self._may_guess and is_thrifty
@@ -121,7 +125,7 @@ class Attempts:
         return found or await self._session.get(key)
 
     async def _reserve(self, key: Key, among: int, may_guess: bool) -> GetResult | None:
-        """Keeps waiting while a large transaction has the turn: an attempt would be refused."""
+        """Lock and read a key. Keep waiting while a large transaction holds it, since an attempt would be refused."""
         self._reserved[key] = None
         while True:
             asked_ms = self._waited_ms()
@@ -133,10 +137,11 @@ class Attempts:
             self._queued_ms = self._waited_ms()
             if found is not None:
                 return found
-            await self._session.get(key)  # It fails if the replicas are the reason.
+            await self._session.get(key)  # This raises if unavailable replicas, not a lock, caused the failure.
 
     def _lease_ms(self, among: int) -> int:
-        """A large transaction has yet to run and commit. If its lease ended before, rivals would stop each other."""
+        """Return the lease for a lock. A large transaction needs it until it commits, or rivals would stop each
+        other."""
         least_ms = limits.TURN_LEASE_MS + among
         if among <= limits.FAN_OUT_REQUESTS_MAX:
             return min(least_ms + self._waited_ms() // 2, limits.INTENT_WAIT_MS_MAX)
@@ -144,7 +149,7 @@ class Attempts:
         return min(needed_ms, among * _LEASE_MS_PER_KEY_MAX, limits.COMMIT_MS_MAX)
 
     async def confirm(self, seen: Mapping[Key, Context]) -> bool:
-        """True if a majority has each of these versions."""
+        """Read the keys from a majority, and return True if each still has the version in `seen`."""
 
         async def is_unchanged(key: Key) -> bool:
             return is_same_version((await self._session.get(key)).context, seen[key])
@@ -152,7 +157,8 @@ class Attempts:
         return all(await for_each(self._session, list(seen), is_unchanged))
 
     async def are_unchanged(self, seen: Mapping[Key, Context]) -> bool:
-        """If so, the keys had these versions together, at the moment between the two rounds of reads."""
+        """Validate a read-only transaction. If no version has changed, all held together between the two rounds of
+        reads."""
         return len(seen) < 2 or await self.confirm(seen)
 
     async def write_one(self, request: PutRequest) -> PutResult:
@@ -187,18 +193,18 @@ class Attempts:
 
     async def _commit_labelled(self, writes: Sequence[PutRequest], reads: Mapping[Key, Context]) -> CommitResult:
         if not all(write.condition for write in writes):
-            return await self._commit(writes, reads)  # A receipt would lack the outcomes of the other writes.
+            return await self._commit(writes, reads)  # A completion record would lack the outcomes of the other writes.
         primary = primary_of(writes)
         labelled, close = self._transactions.label(primary)
         assert labelled.delivery is not None, "it has a label"
-        # As a repeat, it leaves a receipt even if the primary's value stays the same.
+        # Sent as a repeat, it leaves a completion record even if the primary's value stays the same.
         first = replace(primary, delivery=replace(labelled.delivery, attempt=1))
         commit = self._commit([first if write is primary else write for write in writes], reads)
         result = await self._resolved(commit, labelled, close)
         return result if isinstance(result, CommitResult) else CommitResult(result.done)
 
     async def _resolved(self, commit: Operation[T], labelled: PutRequest, close: Callable[[], None]) -> T | PutResult:
-        """The result of `commit`, or else what its receipt shows within `resolve_ms`."""
+        """Await `commit`. If its outcome is unknown, look for its completion record for up to `resolve_ms`."""
         session, clock = self._session, self._database.clock
         sent_ms = clock.monotonic_ms()
         result: T | PutResult | Failure | None = await session.fork().outcome(commit)

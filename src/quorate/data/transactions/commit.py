@@ -21,13 +21,13 @@ from quorate.node.transactions.protocol import CommitResult
 
 
 async def commit(attempts: Attempts, workspace: Workspace, writes: list[PutRequest]) -> PutResult | CommitResult:
-    """`writes` are those of the workspace. If the result is not `done`, nothing was written."""
+    """Commit the workspace's `writes`. If the result is not `done`, nothing was written."""
     if workspace.puts_back:
         writes = [replace(write, is_local=True) for write in writes]
     try:
         result = await _write(attempts, writes, workspace.versions())
     except Failed as failed:
-        # The condition is the transaction's own. Its commands may work in an always-writable bucket too.
+        # The user set no condition, so report that the bucket has changed its kind instead.
         if any(failed.failure.message == needs_serialised(write.bucket) for write in writes):
             raise Failed(CHANGED_KIND) from failed
         raise

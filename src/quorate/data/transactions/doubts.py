@@ -1,10 +1,10 @@
-"""Finds out whether a commit that got no answer was done.
+"""Finds out whether a commit that got no answer took effect.
 
-The commit has a label, and leaves a receipt in its register (`node.consensus.completions`). An *inquiry* is a write
-with the same label and a condition that never holds. It gets the commit's reply if there is a receipt. Otherwise it
-leaves a receipt of its own, which stops the commit if that is still on its way.
+The commit has a label, and leaves a completion record in its register (`node.consensus.completions`). An *inquiry* is a
+write with the same label and a condition that never holds. It gets the commit's reply if that record exists. Otherwise
+it leaves a record of its own, which stops the commit if it is still in flight.
 
-Rejected: repeating the commit. A pop could then take an element long after its client has left.
+Repeating the commit instead could make a pop take an element long after its client has left.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _ASK_AFTER_MS_MAX: Final = 1_000
 
 
 class Doubt:
-    """A labelled commit with an unknown outcome. Its receipt stays until `close` is called."""
+    """A labelled commit with an unknown outcome. Its completion record stays until `close` is called."""
 
     def __init__(
         self, database: Database, labelled: PutRequest, sent_ms: float, close: Callable[[], None], failure: Failure
@@ -35,9 +35,9 @@ class Doubt:
         self.failure = failure
 
     async def resolve(self, is_wanted: Callable[[], bool]) -> PutResult | Failure | None:
-        """Ask while `is_wanted`. A failure: the outcome can never be known. None: it is not known yet."""
+        """Ask for the outcome while `is_wanted()`. Returns a failure if it can never be known, or None if not yet."""
         transactions = self._database.store.transactions()
-        session = Session(self._database)  # The command that began the commit may end first.
+        session = Session(self._database)  # The commit's own session may end first.
         while is_wanted():
             await session.pause(min(max(self._age_ms() / 4, _ASK_AFTER_MS), _ASK_AFTER_MS_MAX))
             self._request = transactions.inquiry(self._request)

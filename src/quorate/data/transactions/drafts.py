@@ -1,7 +1,7 @@
 """A draft records what a transaction has written to one key, and turns that into a single put.
 
-The put contains only what the commands wrote. A lifetime that no command set is not in it, so the store treats the
-lifetime exactly as if the commands had run alone.
+The put contains only what the commands wrote. It has no TTL unless a command set one, so the store treats the key's TTL
+exactly as if the commands had run alone.
 """
 
 from __future__ import annotations
@@ -32,30 +32,29 @@ _READ_PER_STEP: Final = 2_048
 
 
 class Draft(msgspec.Struct, frozen=True):
-    """Immutable, so a savepoint only has to keep the previous one."""
+    """A key's state inside a transaction. It is immutable, so a savepoint only has to keep the previous draft."""
 
     record: Record | None
     """The key as the next command sees it."""
     written: bool = False
     replaced: bool = False
-    """Nothing is left of what was read: neither the value nor its lifetime."""
+    """True if the transaction has replaced or deleted the key, so that neither its old value nor its TTL remains."""
     changes: list[Change] | None = None
     changed: int = 0
-    """The first `changed` of the `changes` were made to elements since then. Later drafts share the list, and
-    append."""
+    """How many items of `changes` belong to this draft. Later drafts share the list, and append to it."""
     expiry_ms: int = BUCKET
-    """The expiry that a command has set."""
+    """The expiry that a command has set; `BUCKET` if none has."""
     element_list: ElementList | None = None
-    """If it is set, it has the elements, and `record` is only an excerpt."""
+    """If set, this list holds the collection's elements, and `record` is only a partial record."""
     edits: int = 0
-    """Of the `element_list`, up to this draft."""
+    """How many edits of `element_list` belong to this draft."""
 
     def whole(self) -> Record | None:
         return self.record if self.element_list is None or self.record is None else self.element_list.whole(self.record)
 
 
 def recorded(draft: Draft, request: PutRequest, record: Record | None, now_ms: int) -> Draft:
-    """The draft after `request` has changed the key to `record`."""
+    """Return the draft that follows `draft` after `request` has changed the key to `record`."""
     if record is None or not lives(record, now_ms):
         return Draft(record, written=True, replaced=True)
     if not request.changes:
@@ -71,16 +70,17 @@ def recorded(draft: Draft, request: PutRequest, record: Record | None, now_ms: i
         else:
             edits.append(change)
     changes = draft.changes or []
-    changes[draft.changed :] = edits  # What follows was undone.
+    changes[draft.changed :] = edits  # Any later items were undone by a savepoint.
     return replace(draft, record=record, written=True, changes=changes, changed=len(changes))
 
 
 def put_of(
     key: Key, draft: Draft, found: GetResult, now_ms: int, pages: Callable[[], PageSet], may_adopt: bool = False
 ) -> Divided[PutRequest | None]:
-    """The put that changes `found` into the draft. None: there is nothing to write.
+    """Return the put that changes `found` into the draft, or None if there is nothing to write.
 
-    `may_adopt`: it will not be stored as an intent. Raises `PagesMissing`, and `CallerError` if one put cannot hold it.
+    `may_adopt` means that the put will be the primary, and so may adopt a tree of pages. Raises `PagesMissing`, or
+    `CallerError` if one put cannot hold the changes.
     """
     after = got(draft.whole(), 0, now_ms)
     if not after.found:
@@ -88,7 +88,7 @@ def put_of(
     expiry_ms, done = draft.expiry_ms, (draft.changes or [])[: draft.changed][::-1]
     if len(done) > CHANGES_PER_TURN_MAX:
         yield
-        if (yield from _are_plain(done)):  # Their members need not be looked up again.
+        if (yield from _are_plain(done)):  # Plain changes are sent as they are, without lookups.
             return PutRequest(*key, changes=(*(DELETE if draft.replaced else ()), *done, *_expiring(expiry_ms)))
         yield
     if not draft.replaced:
@@ -134,7 +134,7 @@ def _members(found: GetResult, pages: Callable[[], PageSet]) -> Members:
 
 
 def _are_plain(changes: list[Change]) -> Divided[bool]:
-    """True if they fit into one put, each is of another member, and none depends on the value that it meets."""
+    """True if the changes fit into one put, each names a different member, and none depends on the old value."""
     names: set[bytes] = set()
     for begin in range(0, len(changes), _READ_PER_STEP):
         part = changes[begin : begin + _READ_PER_STEP]
@@ -146,8 +146,7 @@ def _are_plain(changes: list[Change]) -> Divided[bool]:
 
 
 def _edits(changes: list[Change], before: Members, after: Members) -> Divided[list[Change] | None]:
-    """What the recorded `changes`, the latest first, come to. None: they do not fit into one put, so the value is
-    written whole."""
+    """Reduce the recorded `changes`, latest first, to their net effect. None if that does not fit into one put."""
     additions: list[Change] = []
     names: set[bytes] = set()
     for begin in range(0, len(changes), _READ_PER_STEP):
@@ -172,12 +171,12 @@ def _edits(changes: list[Change], before: Members, after: Members) -> Divided[li
             yield
         part = ordered[begin : begin + CHANGES_PER_TURN_MAX]
         written = after.all_named(part)
-        if len(ordered) > len(part):  # A single part is bounded by its reader.
+        if len(ordered) > len(part):  # Reading a single part has checked its size already.
             size_bytes = _with_size(size_bytes, [element for elements in written for element in elements])
         any_exists = any_exists or any(written) or any(before.all_named(part))
         edits += [_element_change(elements, name) for name, elements in zip(part, written, strict=True)]
     if names and not any_exists:
-        # All that was added is gone again. It is still a write, for the bucket's ttl and for WATCH.
+        # Every added member was removed again, but WATCH and the bucket's TTL must still see a write.
         return [Change(ASSIGN, *next(assigned_again(after.slice(0, 1))))]
     return edits
 

@@ -1,8 +1,8 @@
 """Lets a transaction edit an unpaged collection in time that does not grow with its size.
 
 Records are immutable, so each command would copy and count all elements. Instead the elements move into a list that
-changes in place, and a command is applied to an *excerpt*: a record with the lifetime, the elements that the command
-names, and one more that keeps the key alive.
+changes in place. A command runs on a *partial record*: the TTL, the elements that the command names, and one more that
+keeps the key alive.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from quorate.node.crdt.changes import CLEAR, EXCHANGE, Change
 from quorate.node.crdt.elements import EXPIRY, elements_of, value_elements
 
 ELEMENTS_MIN: Final = 32
-"""A smaller collection is cheaper to copy."""
+"""A collection with fewer elements is cheaper to copy than to edit in place."""
 _ELEMENT_BYTES: Final = 40
 _name: Final = attrgetter("name")
 
 
 def edited_names(request: PutRequest) -> frozenset[bytes] | None:
-    """The elements that a put changes. None: it may change or return others."""
+    """Return the names of the elements that a put changes, or None if it may change or return others."""
     if request.condition or not request.changes or any(one.action in (CLEAR, EXCHANGE) for one in request.changes):
         return None
     return frozenset([change.name for change in request.changes if change.name != EXPIRY])
@@ -37,7 +37,7 @@ def fits_unpaged(elements: Elements, changes: tuple[Change, ...]) -> bool:
 
 
 class ElementList:
-    """The value elements of one collection."""
+    """A collection's elements as a sorted list that is edited in place, with an undo log."""
 
     def __init__(self, record: Record) -> None:
         self._tuple: Elements | None = value_elements(record.elements)
@@ -45,7 +45,7 @@ class ElementList:
         self._bytes = _size_of(self.elements)
         self._names: list[bytes] = []
         self._replaced: list[Elements] = []
-        """What each edit has replaced, for `rewind`. Not pairs: freeing one for each command would take long."""
+        """The elements that each edit replaced, for `rewind`. Parallel to `_names`, as pairs would be slow to free."""
 
     @property
     def edits(self) -> int:
@@ -99,7 +99,7 @@ def _with_values(record: Record, values: Elements) -> Record:
 
 
 def _size_of(elements: Iterable[Element | Change]) -> int:
-    """Never less than what counts against `ELEMENTS_BYTES_MAX`."""
+    """Return an upper bound on the size that counts against `ELEMENTS_BYTES_MAX`."""
     return sum(
         [len(one.name) + _ELEMENT_BYTES + (len(one.value) if isinstance(one.value, bytes) else 0) for one in elements]
     )

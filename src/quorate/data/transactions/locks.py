@@ -17,20 +17,20 @@ class _Waiter:
     def __init__(self, granted: Callable[[None], None]) -> None:
         self.granted = granted
         self.lacking = 0
-        """How many of its keys others hold or have asked for earlier."""
+        """How many of the transaction's keys are held by, or queued for, earlier transactions."""
 
 
 class KeyLocks:
-    """A transaction joins the queues of all its keys at once, so no two can wait for each other."""
+    """Locks keys within one node. A transaction joins all its keys' queues in one step, so there are no deadlocks."""
 
     def __init__(self) -> None:
         self._queues: dict[Key, deque[_Waiter]] = {}
-        """The first in a queue holds the key."""
+        """Key → the transactions that want it, in order. The first one holds the key."""
         self._ready: deque[_Waiter] = deque()
         self._granting = False
 
     def acquire(self, keys: Sequence[Key], granted: Callable[[None], None]) -> None:
-        """Call `granted` when all these different keys are free, possibly immediately."""
+        """Call `granted` when all `keys` are free, possibly immediately. The keys must be distinct."""
         waiter = _Waiter(granted)
         for key in keys:
             queue = self._queues.setdefault(key, deque())
@@ -49,7 +49,7 @@ class KeyLocks:
             queue[0].lacking -= 1
             if not queue[0].lacking:
                 self._ready.append(queue[0])
-        if self._granting:  # A loop, not recursion: a transaction may end as soon as it starts.
+        if self._granting:  # Avoid recursion: a transaction may release its keys as soon as it gets them.
             return
         self._granting = True
         try:

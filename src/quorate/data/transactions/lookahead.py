@@ -1,6 +1,6 @@
-"""Lets a run that lacks keys go on with guesses, so that it finds the other keys that it needs.
+"""Lets a script that lacks keys continue on speculative reads, to discover the other keys that it needs.
 
-Such a run never counts: the runner reads the missing keys, and starts again. If each run ended at its first missing
+Such a run never commits: the runner reads the missing keys, and starts again. If each run ended at its first missing
 key, a script with a thousand undeclared keys would need a thousand runs.
 """
 
@@ -23,7 +23,7 @@ _ABSENT: Final = got(None, 0, 0)
 
 
 class Lookahead:
-    """For one run in `workspace`. `misses`: how many earlier runs have lacked keys.
+    """Supplies speculative values for the keys that one run lacks. `misses` counts the earlier runs that lacked keys.
 
     The first miss ends its run, because it is usually the only one. Later, a key without a local copy counts as absent.
     That may lead the run astray, so the number of such keys starts small, and grows with each miss.
@@ -38,7 +38,8 @@ class Lookahead:
         self.has_missed = False
 
     def session_for(self, session: S, keys: Sequence[Key]) -> S | None:
-        """The session for a command on these keys. None: the command must fail, and the next run gets further."""
+        """Return the session for a command on these keys, or None if the command must fail and wait for the next
+        run."""
         workspace = self._workspace
         missing = [key for key in keys if key not in workspace.reads]
         if not missing:
@@ -61,7 +62,8 @@ class Lookahead:
         return session.fork(self._scratch)
 
     def _may_request(self, session: Session, keys: Sequence[Key]) -> bool:
-        """False if the runner would refuse these keys. A wrong guess must not fail the transaction."""
+        """False if the runner would refuse these keys. A key found only by speculation must not fail the
+        transaction."""
         workspace = self._workspace
         count = len(workspace.reads) + len(workspace.missing_keys) + len(keys)
         return count <= limits.ISOLATED_KEYS_MAX and all(map(session.is_register, keys))

@@ -3,11 +3,11 @@
 They hold no values that the command does not return, and overwriting does not conflict with other writes.
 
 A *large* command has more than `ATOMIC_COMMAND_KEYS_MAX` keys. It outlasts the timeouts of other writers, so it avoids
-reserving them, and may lose every race. An MSET is then refused, as it is beyond `ISOLATED_KEYS_MAX`: two that went key
-by key could both succeed, and leave a mixture. A read or DEL goes key by key: programs rely on them at any size.
+locking its keys, and may lose every race. An MSET is then refused, as it is beyond `ISOLATED_KEYS_MAX`: two that went
+key by key could both succeed, and leave a mixture. A read or DEL goes key by key, because programs rely on them at any
+size.
 
-All go key by key if a key is in an always-writable bucket. A failure after the first write is then
-reported as unknown.
+All go key by key if a key is in an always-writable bucket. A failure after the first write is then unknown.
 """
 
 from __future__ import annotations
@@ -34,16 +34,16 @@ T = TypeVar("T")
 Take = Callable[[Key, GetResult], None]
 
 _CHECKS_MAX: Final = 3
-"""How often a large read checks its keys."""
+"""How many times a large read checks its keys for changes."""
 _LARGE_DELETE_MS: Final = limits.ISOLATED_MS_MAX // 2
 """After this time, a large DEL that loses a race goes key by key."""
 _LARGE_RETRY_MS: Final = 200
-"""How long a large write watches for busy keys, or backs off at most."""
+"""How long a large write watches for busy keys, and its longest backoff."""
 _TOO_MANY_KEYS: Final = f"an MSET writes at most {limits.ISOLATED_KEYS_MAX} keys of conflicts=none buckets; use several"
 
 
 async def read_all(session: Session, keys: Sequence[Key], take: Take) -> None:
-    """Call `take` with what each key holds. After a retry, the last call for a key counts."""
+    """Call `take` with each key's value. After a retry, the last call for a key counts."""
     keys = list(dict.fromkeys(keys))
     if not _needs_transaction(session, keys) or len(keys) > limits.ISOLATED_KEYS_MAX:
 
@@ -66,7 +66,7 @@ async def _read_together(session: Session, keys: Sequence[Key], take: Take) -> N
             seen[key] = found.context
             take(key, found)
 
-        if _is_large(keys):  # Its last attempt.
+        if _is_large(keys):  # A large read gets here as its last resort, and locks all its keys.
             attempts.take_ticket()
         await for_each(inner, keys, read)
         return _is_large(keys) or await attempts.are_unchanged(seen) or None
@@ -75,7 +75,7 @@ async def _read_together(session: Session, keys: Sequence[Key], take: Take) -> N
 
 
 async def _read_large(session: Session, keys: Sequence[Key], take: Take) -> None:
-    """Keys that keep changing are read together, between two equal reads of the others."""
+    """Read many keys consistently: the busy ones in one transaction, between two equal reads of the others."""
     seen: dict[Key, Context] = {}
     await _changed(session, keys, seen, take)
     busy: dict[Key, None] = {}
@@ -92,7 +92,7 @@ async def _read_large(session: Session, keys: Sequence[Key], take: Take) -> None
 
 
 async def _changed(session: Session, keys: Sequence[Key], seen: dict[Key, Context], take: Take) -> dict[Key, None]:
-    """Read the keys, and update their versions in `seen`. Returns those that had another version there."""
+    """Read the keys, update their versions in `seen`, and return the keys whose version has changed."""
     changed: dict[Key, None] = {}
 
     async def read(key: Key) -> None:
@@ -107,7 +107,7 @@ async def _changed(session: Session, keys: Sequence[Key], seen: dict[Key, Contex
 
 
 async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
-    """Do unconditional puts of different keys. If they are `DELETE` changes, returns how many keys existed."""
+    """Run unconditional puts of distinct keys. For `DELETE` changes, returns how many keys existed."""
     keys = [(write.bucket, write.key) for write in writes]
     is_large_delete = _is_large(keys) and writes[0].changes == DELETE
     if not _needs_transaction(session, keys):
@@ -127,16 +127,16 @@ async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
         require_writable(session.store, keys)
 
     async def write_alone(write: PutRequest) -> bool:
-        session.hold(-len(write.value))  # The put counts it from here on.
+        session.hold(-len(write.value))  # The put accounts for the value's memory from here on.
         return (await session.put(write)).outcomes == (1,)
 
     return sum(await for_each(session, writes, write_alone))
 
 
 async def _write_together(session: Session, writes: Sequence[PutRequest], within_ms: int = 0) -> int:
-    """`within_ms`: no attempt begins later than this."""
+    """Write all keys in one transaction. If `within_ms` is set, no attempt begins after that time."""
     by_key = {(write.bucket, write.key): write for write in writes}
-    keys = sorted(by_key)  # In the order of their intents. The first is the primary.
+    keys = sorted(by_key)  # Intents are stored in this order. The first key is the primary.
     database = session.database
     ends_ms = database.clock.monotonic_ms() + within_ms
 
@@ -145,7 +145,7 @@ async def _write_together(session: Session, writes: Sequence[PutRequest], within
             found = await attempts.read(key, len(keys))
             return found.context, found.found
 
-        # Only the primary needs a version. After a lost race, reading the others reserves them.
+        # Only the primary needs a version. After a lost race, reading the other keys locks them.
         wanted = keys if attempts.lost_races and not _is_large(keys) else keys[:1]
         context, existed = (await for_each(inner, wanted, version))[0]
         puts = [by_key[key] for key in keys]
@@ -167,7 +167,7 @@ async def _write_together(session: Session, writes: Sequence[PutRequest], within
 
 
 async def _put_busy_last(session: Session, keys: list[Key]) -> None:
-    """Another writer has aborted the transaction. The later its key gets an intent, the shorter it has to wait."""
+    """Move the keys that other clients are writing to the end. Their intents then block those writers for less time."""
     seen: dict[Key, Context] = {}
     await _changed(session, keys, seen, lambda *_: None)
     await session.pause(_LARGE_RETRY_MS)
@@ -176,7 +176,7 @@ async def _put_busy_last(session: Session, keys: list[Key]) -> None:
 
 
 def _needs_transaction(session: Session, keys: Sequence[Key]) -> bool:
-    """Inside a transaction, going key by key is atomic already."""
+    """True if the keys need a transaction of their own. Inside another one, going key by key is already atomic."""
     return len(keys) > 1 and session.workspace is None and session.spans(keys)
 
 

@@ -30,14 +30,14 @@ S = TypeVar("S", bound=Session)
 P = ParamSpec("P")
 
 INTERLEAVED: Final = "other clients could write in between"
-"""Why always-writable buckets have no transactions."""
+"""The reason, for error messages, why always-writable buckets have no transactions."""
 _TOO_MANY_KEYS: Final = f"a script or transaction uses at most {limits.ISOLATED_KEYS_MAX} keys"
 _KEEP_READS_MS: Final = limits.TURN_LEASE_MS // 2
-"""Older reads are repeated: their keys may well have changed, and their reservations need renewing."""
+"""A rerun reuses reads up to this age. Older keys may have changed, and their locks need renewing."""
 _FREE_RUNS_MAX: Final = 12
-"""So many runs that only find more keys do not count as attempts."""
+"""This many runs that only discover more keys do not count as attempts."""
 _DECLARED_RACES_MAX: Final = 3
-"""Until it has lost so many races, a large script reserves only its declared keys, which usually guard the others."""
+"""Until it has lost this many races, a large script locks only its declared keys, which usually guard the rest."""
 _GET_REPEATS_MAX: Final = 20
 _BUG: Final = Failure("unknown", "an internal error has ended the request; the log has more")
 
@@ -47,7 +47,7 @@ class WatchedKeyChanged(Exception):
 
 
 async def watch(session: Session, keys: Sequence[Key]) -> dict[Key, Context]:
-    """The present versions of these keys, for `atomically`."""
+    """Read the current versions of these keys, to pass to `atomically` as `watched`."""
     require_no_conflicts(session.store, keys, "WATCH needs", INTERLEAVED)
     return {key: found.context for key, found in zip(keys, await for_each(session, keys, session.get), strict=True)}
 
@@ -76,7 +76,7 @@ async def atomically(
 
 
 async def atomically_if_possible(session: Session, keys: Sequence[Key], body: Callable[[Session], Operation[T]]) -> T:
-    """As `atomically`. But if a key is in an always-writable bucket, other clients can write between the steps."""
+    """Run `body` atomically, or else, if a key is in an always-writable bucket, without isolation."""
     if session.spans(keys):
         return await atomically(session, keys, body)
     if len(keys) > 1:
@@ -97,7 +97,7 @@ def read_modify_write(
 
 
 _Ran = tuple[Workspace, list[Any], list[PutRequest]]
-"""The workspace, the outcome of each body, and the writes."""
+"""The result of one run: the workspace, the outcome of each body, and the writes to commit."""
 
 
 class _Transaction(NamedTuple):
@@ -115,12 +115,12 @@ class _Batch:
         self._transactions = transactions
         self._watched = watched
         self._alone = alone or bool(watched)
-        """No other transaction may join."""
+        """True if no other transaction may join this batch."""
         self._locked = tuple(dict.fromkeys([*keys, *watched]))
         self._keys = list(self._locked)
-        """Grows if a body uses other keys."""
+        """The keys to read: the declared ones, and any others that a body has used."""
         self._was_shared = False
-        """Then `_keys` may have those of transactions that have moved to another batch."""
+        """True if the batch began with several transactions, so that a refusal may be the fault of any of them."""
         self._listings: dict[Hashable, list[bytes]] = {}
         # The batch serves several users. The session of each body checks that user's rights.
         self._session = transactions[0].session.fork()
@@ -130,10 +130,10 @@ class _Batch:
         self._attempts: Attempts
         self._outcomes: list[Any] = []
         self._after_commit: Sequence[Callable[[], object]] = ()
-        """Both are of the latest attempt to commit."""
+        """The outcomes and the deferred effects of the latest attempt to commit."""
         self._held_bytes = 0
         self._read_ms = 0.0
-        """When it last began to read all keys."""
+        """When the batch last began to read all its keys."""
 
     def start(self) -> None:
         if not self._alone:
@@ -145,7 +145,7 @@ class _Batch:
         self._database.locks.acquire(self._locked, lambda _: steps.run(self._run(), self._finish))
 
     async def _run(self) -> list[Any] | Failure:
-        # A transaction that joined later could miss a write that its client has seen.
+        # Close the batch: a transaction that joined after the reads could miss a write that its client has seen.
         if self._database.waiting.get(self._locked) is self._transactions:
             del self._database.waiting[self._locked]
         self._was_shared = len(self._transactions) > 1
@@ -160,7 +160,7 @@ class _Batch:
             raise
 
     async def _attempt_until_committed(self) -> list[Any]:
-        """The outcome of each transaction."""
+        """Read, run and commit until a commit succeeds, and return the outcome of each transaction."""
         attempts = self._attempts
         reads: dict[Key, GetResult] = {}
         if self._database.contended and any(map(self._is_contended, self._keys)):
@@ -187,9 +187,9 @@ class _Batch:
             await attempts.lose_race()
 
     async def _run_checked(self, reads: dict[Key, GetResult]) -> _Ran | None:
-        """Run the bodies. None: begin again, with what is left in `reads`.
+        """Run the bodies. Returns None if the caller must run them again, after reading the keys missing from `reads`.
 
-        Guesses count only if a commit will check them, or a majority has them.
+        A result that rests on speculative reads counts only if a commit will check them, or a majority confirms them.
         """
         attempts = self._attempts
         try:
@@ -198,8 +198,8 @@ class _Batch:
             workspace, outcomes = await self._run_with_pages(reads)
             if workspace.missing_keys or workspace.missing_listings:
                 await self._supply(workspace)
-                # A lost race would be expensive. With an older ticket, it would take the turn from a rival that is
-                # running already.
+                # Lock the keys, since a lost race would be expensive. The youngest ticket takes no lock from a rival
+                # that is already running.
                 begins_turn = self._is_large() and workspace.has_written() and attempts.take_ticket(last=True)
                 if begins_turn or workspace.missing_listings or not self._may_keep_reads():
                     reads.clear()
@@ -219,11 +219,12 @@ class _Batch:
         return len(self._keys) - len(self._locked) > limits.FAN_OUT_REQUESTS_MAX
 
     def _may_keep_reads(self) -> bool:
-        """For a run with more keys."""
+        """True if the reads are recent enough to reuse in a run that needs more keys."""
         return self._database.clock.monotonic_ms() - self._read_ms < _KEEP_READS_MS
 
     def _is_contended(self, key: Key) -> bool:
-        """Then an attempt that does not reserve the key would probably be wasted."""
+        """True if a transaction recently lost a race on this key, so that an attempt without its lock would likely
+        fail."""
         lost_ms = self._database.contended.get(key)
         return lost_ms is not None and self._database.clock.monotonic_ms() - lost_ms < limits.CONTENDED_MS
 
@@ -234,7 +235,7 @@ class _Batch:
         contended.update(dict.fromkeys(keys, self._database.clock.monotonic_ms()))
 
     async def _read(self, reads: dict[Key, GetResult]) -> None:
-        """Add the keys that `reads` lacks."""
+        """Read the batch's keys that are missing from `reads`, and add them to it."""
 
         async def read(key: Key) -> GetResult:
             if key in unreserved:
@@ -243,7 +244,7 @@ class _Batch:
 
         if not reads:
             if self._is_large() and await self._attempts.wait_for_turn(self._locked, len(self._keys)):
-                self._keys = list(self._locked)  # Its rival has probably done the work, and still has those keys.
+                self._keys = list(self._locked)  # A rival has probably done the work, so the extra keys may differ now.
             self._read_ms = self._database.clock.monotonic_ms()
             self._hold(-self._held_bytes)
         spares = self._is_large() and self._attempts.lost_races < _DECLARED_RACES_MAX
@@ -261,7 +262,7 @@ class _Batch:
         return found
 
     async def _get_patiently(self, key: Key) -> GetResult:
-        """Repeat a get that a busy node has refused. To begin a large script again would cost more."""
+        """Get a key, and retry if a busy node refuses. Restarting a large script would cost more."""
         for _ in range(_GET_REPEATS_MAX):
             try:
                 return await self._session.get(key)
@@ -314,7 +315,7 @@ class _Batch:
         return outcomes
 
     async def _supply(self, workspace: Workspace) -> None:
-        """Prepare the keys and listings that the bodies have lacked."""
+        """Add the keys that the bodies lacked to the next run's reads, and fetch the listings that they asked for."""
         require_no_conflicts(self._session.store, workspace.missing_keys, "scripts need", INTERLEAVED)
         if workspace.missing_keys and len(self._keys) + len(workspace.missing_keys) > limits.ISOLATED_KEYS_MAX:
             raise CallerError(_TOO_MANY_KEYS)
@@ -347,9 +348,9 @@ class _Batch:
             self._database.locks.release(self._locked)
 
     def _resolve_late(self, doubt: Doubt, unknown: Failure) -> None:
-        """Transactions that need the outcome of the commit wait for it without the lock. The others end now.
+        """Keep asking about an in-doubt commit, without the local lock, for the transactions that need its outcome.
 
-        If the commit was not done, those that still wait begin again, as after a lost race.
+        The others get "unknown" now. If the commit did not happen, those that still wait run again.
         """
         waiting = list(zip(self._transactions, self._outcomes, strict=True))
 
@@ -383,7 +384,8 @@ class _Batch:
         transaction.reply(outcome)
 
     def _start_again(self, transactions: list[_Transaction], alone: bool = False) -> None:
-        """With the declared keys only: those that other bodies have used would count against the limits."""
+        """Move transactions to a new batch with only the declared keys: other bodies' keys would count against the
+        limits."""
         batch = _Batch(transactions, self._locked, {}, alone)
         batch._began_ms = self._began_ms
         batch.start()

@@ -63,17 +63,17 @@ def _disk_failed(error: StorageError) -> Failure:
 
 
 class Fetched:
-    """What runs of a transaction share while they differ only in the pages that they have."""
+    """The pages and random numbers that a transaction keeps when it runs again only to fetch more pages."""
 
     def __init__(self, random: Callable[[], float]) -> None:
         self.random = random
         self.pages: dict[Key, PageSet] = {}
         self.draws: list[float] = []
-        """The next run has to choose the same random members, or it would lack other pages."""
+        """The random numbers drawn so far. A rerun must choose the same members, or it would need other pages."""
 
 
 class _Savepoint:
-    """Every command has one, and `contextmanager` would take longer than many of them."""
+    """Undoes a command's writes if it raises. It is a class because `contextmanager` is too slow for every command."""
 
     __slots__ = ("_before", "_drafts", "_effects", "_effects_before", "_open")
 
@@ -111,21 +111,22 @@ class Workspace:
         number: int,
         fetched: Fetched | None = None,
     ) -> None:
-        """`number` differs for each workspace: caches must not confuse the elements that two of them have written."""
+        """`number` must be unique to the workspace, so that caches do not confuse the elements that two of them
+        write."""
         self.reads = reads
         self.watched: Iterable[Key] = ()
         self.missing_keys: dict[Key, None] = {}
         """Keys that were used but not read. The runner reads them, and starts again."""
         self.missing_listings: dict[Hashable, Lister] = {}
-        """The same for listings."""
+        """Key listings that were needed but not available. The runner fetches them, and starts again."""
         self.puts_back = False
-        """The writes return popped elements, so a nearly full disk must take them."""
+        """True if the writes requeue popped elements, so that even a nearly full disk must take them."""
         self.after_commit: list[Callable[[], object]] = []
         """Effects outside the store, such as messages. They are called only if this attempt commits."""
         self.missing_pages: list[PagesMissing] = []
-        """The same for pages, but the keys are not read again."""
+        """Pages that were needed but not available. The runner fetches them, and reruns on the same reads."""
         self.string_bytes = 0
-        """The size of the last string that was written to each key, together."""
+        """The total size of the latest string written to each key."""
         self._string_sizes: dict[Key, int] = {}
         self._fetched = fetched or Fetched(lambda: 0.0)
         self._draws = 0
@@ -138,15 +139,15 @@ class Workspace:
         self._hybrid_clock = HybridLogicalClock(0)
         self._actor = make_actor(_NO_MEMBER, number % _EPOCHS)
         self._drafts: dict[Key, Draft] = {}
-        """In the order of their first use."""
+        """The draft of each key that was used, in the order of first use."""
         self._savepoints: list[dict[Key, Draft]] = []
 
     def writes(self) -> list[PutRequest]:
-        """One put for each changed key, on condition that the key is still as it was read. Raises `CallerError`."""
+        """Return a put for each changed key, conditional on the version that was read. Raises `CallerError`."""
         return finished(self._puts()) if self._writes is None else self._writes
 
     def preparing_writes(self) -> Divided[None]:
-        """The steps that work out the `writes`, when all commands have run. They may add to `missing_pages`."""
+        """Compute the `writes` in small steps, after all commands have run. This may add to `missing_pages`."""
         try:
             if not self.missing_pages:
                 self._writes = yield from self._puts()
@@ -157,7 +158,7 @@ class Workspace:
 
     def _puts(self) -> Divided[list[PutRequest]]:
         puts: list[PutRequest] = []
-        may_adopt = True  # Only one put can be the primary.
+        may_adopt = True  # Only the primary can adopt a tree of pages, so at most one put may.
         unpaused = 0
         for key, draft in self._drafts.items():
             if not draft.written:
@@ -173,16 +174,17 @@ class Workspace:
         return puts
 
     def versions(self) -> dict[Key, Context]:
-        """Of all keys that the outcome depends on: those that were used, and those in `watched`."""
+        """Return the versions that the outcome depends on: those of all used and watched keys."""
         return {key: self.reads[key].context for key in [*self._drafts, *self.watched]}
 
     def edited_elements(self, key: Key) -> Sequence[Element]:
-        """The elements of a large collection that is being edited, else none. Not a copy: the next put changes them."""
+        """Return the live list of a collection that is being edited in place, or else nothing. The next put changes
+        it."""
         draft = self._drafts.get(key)
         return () if draft is None or draft.element_list is None else draft.element_list.elements
 
     def preparing(self, request: PutRequest) -> Iterator[object]:
-        """The steps that keep the next put short, which must be `request`."""
+        """Do the slow part of `request` in small steps. The next put must be that request."""
         key = (request.bucket, request.key)
         draft = self._drafts.get(key)
         if draft is not None and draft.element_list is not None and len(draft.element_list.elements) > PAGE_FANOUT**2:
@@ -201,7 +203,7 @@ class Workspace:
             self._drafts[key] = replace(draft, record=paged, element_list=None, edits=0)
 
     def _rehearsing(self, request: PutRequest) -> Iterator[object]:
-        """The steps that work out a long write, which must be the next put (`node.pages.long_writes`)."""
+        """Compute a long write incrementally (`node.pages.long_writes`). The next put must be that request."""
         key = (request.bucket, request.key)
         if isinstance(self.apply(GetRequest(*key)), Failure):
             return
@@ -226,13 +228,13 @@ class Workspace:
         return any(draft.written for other, draft in self._drafts.items() if other != key)
 
     def lacks(self, keys: Iterable[Key]) -> bool:
-        """True if any of these keys was not read. The next attempt has them."""
+        """True if any of these keys was not read. The next run then reads them."""
         missing = [key for key in keys if key not in self.reads]
         self.missing_keys.update(dict.fromkeys(missing))
         return bool(missing)
 
     def listing(self, name: Hashable, lister: Lister) -> list[bytes] | None:
-        """What `lister` has found. None: it has not run yet; the next attempt has its result."""
+        """Return the keys that `lister` found, or None if it has not run yet. The next run then has its result."""
         if name not in self._listings:
             self.missing_listings[name] = lister
         return self._listings.get(name)
@@ -241,7 +243,7 @@ class Workspace:
         """Undo the writes of a `with` block if it raises."""
         return _Savepoint(self._drafts, self._savepoints, self.after_commit)
 
-    # As a `KeyStore`.
+    # --- `KeyStore` ---
 
     def get(self, request: GetRequest, reply: Callable[[GetResult | Failure], None]) -> None:
         reply(self.apply(request))
@@ -285,7 +287,7 @@ class Workspace:
         return self._store.serves
 
     def begin_move(self, source: Key, target: Key) -> None:
-        """A transaction writes both keys together."""
+        """Do nothing: a move needs no preparation here, because a transaction writes both keys together."""
 
     def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
         return self._store.history_bounds(bucket, key)
@@ -296,7 +298,7 @@ class Workspace:
     def count(self, event: str) -> None:
         self._store.count(event)
 
-    # As a `Clock`.
+    # --- `Clock` ---
 
     def wall_ms(self) -> int:
         return self._now_ms
@@ -305,7 +307,7 @@ class Workspace:
         return 0.0
 
     def apply(self, request: GetRequest | PutRequest) -> Any:
-        """The reply of `get` or `put`."""
+        """Apply a get or put to the key's draft, and return its reply."""
         key = (request.bucket, request.key)
         draft = self._drafts.get(key)
         if draft is None:
@@ -346,7 +348,8 @@ class Workspace:
         result = value.apply(request)
         value.pages.rehearsal = None
         if value.dot is None:
-            if elements is not None and before.element_list is None:  # The same value, so the list is not made again.
+            # Keep the list, so that the next put need not build it.
+            if elements is not None and before.element_list is None:
                 self._drafts[key] = replace(before, record=record, element_list=elements, edits=0)
             return result
         for savepoint in self._savepoints:
@@ -363,7 +366,7 @@ class Workspace:
         return result
 
     def _forget_replaced_pages(self, key: Key) -> None:
-        """Each write makes a few pages, and a script may write very often."""
+        """Free the pages that no draft or savepoint uses. Each write makes a few, and a script may write very often."""
         drafts = [held[key] for held in (self._drafts, *self._savepoints) if key in held]
         pages = self._pages[key]
         pages.retain([root for draft in drafts if draft.record is not None for root in roots_of(draft.record.elements)])
@@ -378,7 +381,7 @@ class Workspace:
         return RegisterValue(self._next_event, self, request.key, record, ttl_ms, pages, PAGE_FANOUT)
 
     def _needs_pages(self, record: Record | None, request: PutRequest) -> bool:
-        """A copy stays unpaged, which is faster, unless the write is long or may exceed the limits of that form."""
+        """True if the put needs pages: the key is paged, the write is long, or it may outgrow an unpaged collection."""
         if is_paged(record):
             return True
         elements = () if record is None else record.elements

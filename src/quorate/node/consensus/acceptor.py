@@ -1,8 +1,6 @@
-"""The acceptor: a replica's side of CASPaxos (`node.consensus.registers`). `node.consensus.register_store` has what it
-remembers.
+"""The acceptor: a replica's side of CASPaxos. It keeps its promises and accepted records in `register_store`.
 
-A replica that may have forgotten what it has promised or accepted does not vote (`votes`). It still stores what it is
-sent.
+A replica that may have forgotten its votes abstains (`votes`), but still stores the records that it receives.
 """
 
 from __future__ import annotations
@@ -32,7 +30,7 @@ _DAMAGED: Final = int(Status.DAMAGED)
 
 
 class Acceptor:
-    """Handlers of `RegisterAsk` and `RegisterAccept`."""
+    """Answers the `RegisterAsk` and `RegisterAccept` messages of proposers."""
 
     def __init__(
         self, ports: Ports, read_only_mode: ReadOnlyMode, view: ClusterView, rings: CurrentRing, storage: NodeStorage
@@ -115,14 +113,14 @@ class Acceptor:
             self._registers.write(key, body, register.ballot, held, marker, synced, self._on_durable, reply)
 
     def _refuses_sync(self, member: int, number: int) -> bool:
-        """True if too many requests wait for the disk. Then `member` has its reply."""
+        """Refuse the request and return True if too many others are waiting for a disk sync."""
         if self._commits.unsynced_waiters() < IN_FLIGHT_REQUESTS_MAX:
             return False
         self._send(member, RegisterReply(number, Status.OVERLOADED))
         return True
 
     def _held_for(self, member: int, message: RegisterAsk | RegisterAccept, age_ms: float) -> Held | None:
-        """What this node holds, if it may answer; else it has said why not, if it says anything."""
+        """Return the local copy of the key, or None if the request was dropped, postponed or refused."""
         if message.remaining_ms <= age_ms:
             self._count("expired_requests_dropped")
             return None
@@ -147,6 +145,6 @@ class Acceptor:
 
 
 def _check_ballot(member: int, ballot: Ballot, ring_version: int) -> None:
-    """Raise `PeerError` for a ballot that `member` cannot propose under."""
+    """Raise `PeerError` unless the ballot is `member`'s own, of this ring version, and within bounds."""
     if member_of(ballot.proposer) != member or ballot.ring_version != ring_version or ballot.round > ROUND_MAX:
         raise PeerError(f"member {member} proposes under {ballot}, which is not its own or out of bounds")

@@ -1,16 +1,15 @@
-"""Receipts: how a register applies a forwarded write exactly once, and returns its reply again.
+"""Completion records let a register apply a forwarded write exactly once, and return its reply again.
 
 A node that forwards a write labels it with a `Delivery`. If the proposer stops responding, the node sends the write to
 another replica with the same number. The register stores the reply together with the write's effect, so any later
 proposer finds both or neither.
 
-Each delivery also names the sender's oldest write of the key that is still open. The register drops the receipts below
-that *floor*, and refuses those numbers from then on. So it keeps about one receipt for each sender, and needs no clock.
-(The idea is that of RIFL: Lee et al., SOSP 2015.)
+Each delivery also names the sender's oldest unanswered write of the key. The register drops the completion records
+below that *floor*, and refuses those numbers from then on. So it keeps about one for each sender, and needs no clock.
+The idea comes from RIFL (Lee et al., SOSP 2015). A list of the last N replies would not do: a busy key overruns any N
+before the sender gives up on a silent proposer.
 
-A repeat that is refused leaves a receipt without a reply. It stops an earlier attempt that is still on its way.
-
-Rejected: a list of the last N replies. A busy key overruns any N before a silent proposer is given up.
+A refused repeat leaves a completion record without a reply, which stops an earlier attempt that is still in flight.
 """
 
 from __future__ import annotations
@@ -28,17 +27,17 @@ from quorate.dynamo.versions.record_types import Receipt, Sender
 from quorate.node.retries.operations import FORGOTTEN
 
 RECEIPTS_BYTES_MAX: Final = 256 * KIB
-"""Of all replies that one register stores."""
+"""Maximum total size of the replies that one register stores."""
 RECEIPT_SMALL_BYTES: Final = 256
-"""A reply of this size is stored even beyond that."""
+"""A reply up to this size is stored even if the register's replies exceed their total limit."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(PutResult).decode
 
 _NEVER: Final = -1
-"""The incarnation of a member that has no receipts."""
+"""Placeholder incarnation of a member that has no completion records."""
 _TOO_LARGE: Final = b"\xc0"
-"""Stands for the reply of a write that was done."""
+"""Stored in place of a reply that is too large. It still shows that the write was applied."""
 _SUPERSEDED: Final = Failure("unknown", "the node that forwarded this write has repeated it, or has given it up")
 _REPLY_LOST: Final = Failure("unknown", "the write was done, but its reply was lost and was too large to store")
 
@@ -49,7 +48,7 @@ def is_final(failure: Failure) -> bool:
 
 
 class _Ledger:
-    """A `Sender` that can be changed."""
+    """One sender's completion records: the mutable form of a `Sender`."""
 
     __slots__ = ("floor", "incarnation", "receipts")
 
@@ -60,7 +59,7 @@ class _Ledger:
 
 
 class Receipts:
-    """Those of one register, while a proposer applies requests to it. Only the senders of requests are unpacked."""
+    """One register's completion records, while a proposer applies requests. Each sender's are unpacked on demand."""
 
     __slots__ = ("_bytes", "_ledgers", "_senders", "changed")
 
@@ -75,7 +74,7 @@ class Receipts:
                 self._bytes += len(receipt.reply)
 
     def earlier(self, delivery: Delivery) -> PutResult | Failure | None:
-        """The reply to a write that must not be applied now. None: apply it."""
+        """Return the reply to a write that has already run or been superseded, or None if it must be applied now."""
         ledger, incarnation, number = self._ledger(delivery.member), delivery.incarnation, delivery.number
         if ledger.incarnation < incarnation:
             return None
@@ -93,7 +92,7 @@ class Receipts:
         return result
 
     def note(self, delivery: Delivery, request: PutRequest, result: PutResult | Failure) -> None:
-        """Store the result of a write that `earlier` has let through."""
+        """Store the result of a write that has just been applied or refused."""
         receipts, number = self._advance(delivery), delivery.number
         reply = b""
         if isinstance(result, PutResult) and result.done:
@@ -113,7 +112,7 @@ class Receipts:
         return ledger
 
     def _advance(self, delivery: Delivery) -> dict[int, Receipt]:
-        """Drop the receipts that the sender no longer needs. Returns its others."""
+        """Drop the completion records that the sender no longer needs, and return its remaining ones."""
         ledger, incarnation, floor = self._ledger(delivery.member), delivery.incarnation, delivery.floor
         receipts, restarted = ledger.receipts, ledger.incarnation < incarnation
         if restarted or ledger.floor < floor:
@@ -123,7 +122,7 @@ class Receipts:
         return receipts
 
     def stored(self, members: Container[int]) -> tuple[Sender, ...]:
-        """The form for the record. Nodes that are no longer `members` cannot forward anything."""
+        """Return the completion records in their stored form, without those of nodes that have left the cluster."""
         senders = self._senders
         for member, ledger in self._ledgers.items():
             if ledger.incarnation != _NEVER:
@@ -132,7 +131,8 @@ class Receipts:
 
 
 def _without_values(before: GetResult) -> GetResult:
-    """An unconditional change of a lifetime reports only whether the key existed, and its previous lifetime."""
+    """Strip the values from the reply to an unconditional TTL change, which needs only the key's existence and old
+    TTL."""
     collection = before.collection
     if collection is not None:
         collection = replace(collection, elements=(replace(collection.elements[0], value=None),), marks=())

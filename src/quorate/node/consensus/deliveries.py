@@ -1,4 +1,4 @@
-"""Numbers the register writes that this node forwards, so that it can repeat them (`node.consensus.completions`)."""
+"""Numbers the register writes that this node forwards, so that it can repeat them safely (`completions`)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from quorate.dynamo.quorum.requests import Delivery, PutRequest
 
 
 class Deliveries:
-    """Those of one node that have no reply yet."""
+    """Tracks this node's forwarded writes that have no reply yet."""
 
     __slots__ = ("_last", "_member", "_open")
 
@@ -19,12 +19,12 @@ class Deliveries:
         self._member = member
         self._last = 0
         self._open: dict[tuple[bytes, bytes], list[int]] = {}
-        """Bucket and key → numbers, in ascending order."""
+        """(bucket, key) → the numbers of its unanswered writes, in ascending order."""
 
     def open(
         self, request: PutRequest, reply: Callable[[Any], None], incarnation: int, ring_version: int
     ) -> tuple[PutRequest, Callable[[Any], None]]:
-        """`request` with a delivery, and a `reply` that closes it."""
+        """Label `request` with a new `Delivery`, and wrap `reply` so that calling it marks the write as answered."""
         self._last = number = self._last + 1
         key = (request.bucket, request.key)
         numbers = self._open.setdefault(key, [])

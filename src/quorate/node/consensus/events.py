@@ -9,21 +9,22 @@ from quorate.node.consensus.register_store import Held, marker_after
 
 
 class OwnEvents:
-    """Gives each event its actor and time. `marker` is the one to store beside the record."""
+    """Chooses the actor and time of each version that a proposer creates. Store `marker` beside the resulting
+    record."""
 
     __slots__ = ("_new_versions", "marker", "minted")
 
     def __init__(self, new_versions: NewVersions, base: Record | None, held: Held) -> None:
-        """`base`: the value that was decided last. `held`: what this node holds."""
+        """`base` is the register's latest value among a majority, and `held` is the local copy."""
         self._new_versions = new_versions
         self.minted: Actor = 0
-        """As in `NewVersions.actor_of`."""
+        """An actor that an incremental write has already created for the next version; 0 if there is none."""
         self.marker = held.marker
         if base is not held.register:
             self.marker = marker_after(held, {} if base is None else base.clock)
 
     def next(self, record: Record | None) -> tuple[Actor, int]:
-        """Of the event that follows `record`. Raises `Overloaded` if no epoch is at hand."""
+        """Return the actor and time of the version after `record`. Raises `Overloaded` if no new actor is available."""
         actor, self.marker = self._new_versions.actor_of(record, self.marker, self.minted)
         self.minted = 0
         return actor, self._new_versions.time_after(context_of(record).time)

@@ -1,4 +1,4 @@
-"""A change of a register's lifetime: a write like any other, in the terms of `node.store.ExpiryRequest`."""
+"""Changes the TTL of a register by translating an `ExpiryRequest` into an ordinary write."""
 
 from __future__ import annotations
 
@@ -25,8 +25,7 @@ def change_register_expiry(
         assert before is not None, "a change of the lifetime tells what there was"
         reply(ExpiryResult(before.siblings, before.collection, result.done))
 
-    # Only the receipt of a conditional write keeps the value, which a repeat must return
-    # (`node.consensus.completions`).
+    # GETEX is conditional because only then does its completion record keep the value that a repeat must return.
     action, condition = (GET_AND_EXPIRE, IF_PRESENT) if request.strings_only else (ASSIGN, ALWAYS)
     changes = (Change(action, EXPIRY, request.expiry_ms, request.conditions),)
     put(

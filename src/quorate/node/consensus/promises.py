@@ -1,7 +1,7 @@
-"""What this node has promised about registers and not accepted since, kept on its disk beside the data.
+"""Stores this node's open Paxos promises: the ballots that it has promised but not yet accepted.
 
-A promise is written in the same batch as whatever goes with it, and read again after a restart. If one is damaged, this
-node has forgotten what it has promised (`node.consensus.votes`).
+A promise is written in the current commit batch, and loaded again after a restart. If one is damaged, the node counts
+as having forgotten its votes (`votes`).
 """
 
 from __future__ import annotations
@@ -20,49 +20,49 @@ from quorate.storage.documents import opened, sealed
 log = logging.getLogger(__name__)
 
 PREFIX: Final = b"promise "
-"""Of the document's key; the storage key follows."""
+"""A promise is stored under this prefix plus the register's storage key."""
 REMOVED_KEY: Final = b"removed registers"
 PROMISES_MAX: Final = 65_536
 _END: Final = b"promise!"
 
 
 class Promises:
-    """`given` is empty unless a write was interrupted, or is under way."""
+    """Holds the open promises, in memory and on disk. Only running or interrupted writes have one."""
 
     def __init__(self, engine: Engine, commits: CommitQueue) -> None:
         self._commits = commits
         self.damaged = False
         self.given: dict[bytes, Ballot] = {}
-        """Storage key → the greatest ballot that was promised."""
+        """Storage key → the highest ballot that this node has promised."""
         for key, document in engine.scan(Space.META, PREFIX, _END):
             self.given[key[len(PREFIX) :]] = self._read(key, document)
         removed = engine.get(Space.META, REMOVED_KEY)
         self.removed = NO_BALLOT if removed is None else self._read(REMOVED_KEY, removed)
-        """The greatest ballot of all registers that were removed here. Whoever writes one of them anew has to go above
-        it: another replica may still have what was removed."""
+        """The highest ballot of any register that this node has removed. A write that recreates a key must exceed it,
+        because another replica may still have the removed record."""
 
     def give(self, key: bytes, ballot: Ballot) -> None:
-        """Written with the batch of this turn. Raises `Overloaded`."""
+        """Promise `ballot`, and add the promise to the current commit batch. Raises `Overloaded`."""
         if len(self.given) >= PROMISES_MAX and key not in self.given:
             raise Overloaded("too many writes were interrupted; they are completed in the background", 1_000)
         self.given[key] = ballot
         self._commits.put_meta(PREFIX + key, sealed(msgspec.msgpack.encode(ballot)))
 
     def keep(self, key: bytes, ballot: Ballot) -> None:
-        """A write under `ballot` is accepted: what was promised to it, or to a smaller one, is over."""
+        """Close the key's promise if an accepted write with `ballot` fulfils or outranks it."""
         given = self.given.get(key)
         if given is not None and given <= ballot:
             del self.given[key]
             self._commits.put_meta(PREFIX + key, None)
 
     def drop(self, key: bytes) -> None:
-        """No write that this promise was for can come any more."""
+        """Delete a promise that no future proposal can depend on."""
         del self.given[key]
         self._commits.put_meta(PREFIX + key, None)
         self._commits.wait(False, no_waiter, None)
 
     def on_removed(self, ballot: Ballot) -> None:
-        """A register with this ballot is removed in the same batch."""
+        """Remember the ballot of a register that the current commit batch removes."""
         if ballot > self.removed:
             self.removed = ballot
             self._commits.put_meta(REMOVED_KEY, sealed(msgspec.msgpack.encode(ballot)))

@@ -1,15 +1,15 @@
-"""The proposer: one write of a register, or a read on which the replicas do not agree (`node.consensus.registers`).
+"""The proposer runs CASPaxos for one key (`registers`): for writes, and for reads on which the replicas disagree.
 
-Three phases, each with one question to all replicas. Nearly every operation needs one of them only:
+Each of its three phases sends one message to all replicas. Most operations need only one phase:
 
-- *accept*, if this node has written the key last: it goes on in its round. So clients' requests for a key go to its
-  first replica that can be used, as with elements.
-- *look*, if nothing is to be changed: what a majority holds alike as its vote was decided.
-- *prepare*, and then accept: else.
+- *accept*, if this node wrote the key last and can continue its round. That is why requests go to a key's first usable
+  replica.
+- *read*, if the requests change nothing. A value is decided if a majority holds it as its vote.
+- *prepare* and then accept, in all other cases.
 
-A proposal that is outbid may have been stored by some replicas, and be decided by another proposer. So this one
-prepares again, and looks whether the value that it finds has the event of any of its proposals. Only if it has not, the
-change is made once more. What is not known at the end is answered as unknown.
+Some replicas may have stored an outbid proposal, and another proposer may decide it. So an outbid proposer prepares
+again, and applies the requests again only if the value that it finds contains none of its earlier proposals. If time
+runs out first, the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator
 
 BACKOFF_MS: Final = 8
-"""Between two attempts of proposers that outbid each other, at first and at random."""
+"""Base of the random, exponential backoff between proposers that outbid each other."""
 BACKOFF_MAX_MS: Final = 200
 OUTBID_WAIT_MS: Final = 30
 """How long an outbid proposer still waits for the remaining replicas."""
@@ -99,7 +99,7 @@ def _takes_guess(one: WaitingRequest) -> bool:
 
 
 class RegisterOperation:
-    """For one request or several."""
+    """Runs a batch of requests on one register, and answers each of them."""
 
     __slots__ = (
         "_attempts",
@@ -149,30 +149,29 @@ class RegisterOperation:
         self._outcomes = RequestOutcomes(coordinator, read=False)
         self._id = 0
         self._others: list[int] = []
-        """Replicas that are connected."""
+        """The key's other replicas that are connected."""
         self._awaited: list[int] = []
-        """Those that have not answered in the present phase."""
+        """The replicas that have not answered in the current phase."""
         self._attempts = 0
         self._ballot = NO_BALLOT
-        """Of the present phase; `NO_BALLOT`: it only looks."""
+        """The ballot of the current phase; `NO_BALLOT` in a read phase."""
         self._outbid = NO_BALLOT
-        """The greatest ballot that others have told of."""
+        """The highest ballot that a replica has reported in a refusal."""
         self._proposed: list[tuple[Dot, list[Result | Blocked]]] = []
-        """The event of each earlier proposal, which some replicas may have, and what it came to. There is one for each
-        attempt, so their number is bounded by the time."""
+        """The dot and results of each earlier proposal, which may still be decided. The timeout bounds their number."""
         self._results: list[Result | Blocked] = []
-        """What the present proposal comes to."""
+        """The result of each request if the current proposal is decided."""
         self._sent = False
-        """The present phase is accept."""
+        """True while the current phase is accept."""
         self._body = b""
-        """The record that was proposed last."""
+        """The encoded record of the latest proposal."""
         self._pages: PageSet | None = None
-        """Of a long write that was worked out in steps, until it is proposed."""
+        """The pages that an incremental write has prepared, until they are proposed."""
         self._push: PagesPush | None = None
-        """Its new pages."""
+        """The proposal's new pages, which the replicas receive before the record."""
         self._rehearsals = 0
         self._synced = False
-        """A request is a step of a transaction, and a majority must have synced what its answer rests on."""
+        """True if a request is a transaction step whose answer must wait until a majority has synced."""
         for one in requests:
             request = one.request
             if isinstance(request, PutRequest) and needs_sync(request.step):
@@ -180,10 +179,10 @@ class RegisterOperation:
         coordinator.load.in_flight += 1
 
     def start(self) -> None:
-        """Answer all requests, and call `done`."""
+        """Run the requests. The operation answers them all, and then calls `done`."""
         try:
             self._begin()
-        except Exception:  # A bug, which must not hold up those that come later.
+        except Exception:  # Even a bug must release the key, or later requests would wait forever.
             self._fail("unknown", _BROKEN)
             raise
 
@@ -201,7 +200,7 @@ class RegisterOperation:
             return
         self._sides = placement.sides or (placement.write_replicas,)
         others = placement.other_write_replicas
-        if bucket.converting:  # Every copy must accept, in every region: each is read as it is after the switch.
+        if bucket.converting:  # The bucket is about to read single copies, so every copy in every region must accept.
             self._sides = tuple([(member,) for member in placement.all_replicas])
             others = tuple([member for member in placement.all_replicas if member != coordinator.ports.number])
         if coordinator.read_only_mode.reason:
@@ -223,11 +222,11 @@ class RegisterOperation:
             self._prepare()
 
     def _rehearse(self, wanted: Unrehearsed, pages: PageSet, minted: Actor) -> None:
-        """Work out a long write in steps, and begin again. `minted`: as in `IncrementalWrite`."""
+        """Prepare a long write in small steps, and then restart the operation. `minted` is an actor created for it."""
         coordinator, one = self._coordinator, self._requests[0]
         coordinator.peers.requests.close(self._id)
         self._id, self._awaited = 0, []
-        if len(self._requests) > 1:  # A rehearsal is for one request, so the others wait again.
+        if len(self._requests) > 1:  # An incremental write serves one request, so the others return to the queue.
             others, self._requests = self._requests[1:], [one]
             for other in others:
                 other.hold()
@@ -236,7 +235,7 @@ class RegisterOperation:
             return
         self._pages, wanted.rehearsal.minted = pages, minted
         self._rehearsals += 1
-        # The key is of no use until a committed intent is applied, so that must not time out.
+        # Applying a committed intent must not time out, because the key is unusable until then.
         is_committed = one.request.step is not None and one.request.step.action == APPLY
 
         def on_rehearsed(failure: Failure | None) -> None:
@@ -251,8 +250,7 @@ class RegisterOperation:
         rehearse(coordinator, pages, wanted.rehearsal, wanted.rules, None if is_committed else one, on_rehearsed)
 
     def _changes_nothing(self) -> bool:
-        """Would the requests change nothing, as far as this node knows? Then no promise is needed. A repeated write
-        always takes one: it may have to end what was interrupted (`settling`)."""
+        """True if the requests would not change the local copy, so that a read phase may be enough."""
         requests = [one.request for one in self._requests]
         for request in requests:
             if isinstance(request, PutRequest) and _surely_writes(request):
@@ -273,7 +271,8 @@ class RegisterOperation:
             events.minted = pages.rehearsal.minted
         else:
             pages = coordinator.storage.pages.of(self._key) if self._may_meet_elements(base) else None
-        if pages is not None:  # Requests that were proposed together must stay together.
+        # Requests that were proposed together must stay together, so they cannot become incremental.
+        if pages is not None:
             pages.rehearses = self._rehearsals < REHEARSALS_MAX and (not self._proposed or len(self._requests) == 1)
         return RegisterValue(events.next, clock, self._key, base, self._bucket.ttl_ms, pages, fanout), events
 
@@ -289,7 +288,7 @@ class RegisterOperation:
         return make_actor(self._coordinator.ports.number, self._coordinator.storage.epochs.born)
 
     def _goes_on(self) -> bool:
-        """Was the round that the last write belongs to prepared by this very process, under this ring?"""
+        """True if this process wrote the key last under the current ring, and so may skip the prepare phase."""
         ballot = self._held.ballot
         return (
             ballot.ring_version == self._version
@@ -306,7 +305,7 @@ class RegisterOperation:
         self._ask(Ballot(self._version, round_, self._proposer()))
 
     def _ask(self, ballot: Ballot) -> None:
-        """Ask the replicas what they hold, and to promise `ballot` unless that is `NO_BALLOT`."""
+        """Ask the replicas for their copies, and for a promise of `ballot` unless it is `NO_BALLOT`."""
         me, key, held = self._coordinator.ports.number, self._key, self._held
         self._ballot, self._sent = ballot, False
         self._copies: dict[int, tuple[Register | None, bool]] = {}
@@ -330,7 +329,7 @@ class RegisterOperation:
             self._registers.when_synced(key, self._on_own, number)
 
     def _open(self) -> None:
-        """Begin a phase: what comes from those before counts no more."""
+        """Begin a new phase. Replies to earlier phases are ignored from now on."""
         coordinator = self._coordinator
         coordinator.peers.requests.close(self._id)
         self._id = coordinator.peers.requests.open(self, self._left_ms())
@@ -342,13 +341,14 @@ class RegisterOperation:
         send = self._coordinator.ports.transport.send
         number = self._id
         for member in self._others:
-            if not send(member, message) and member in self._awaited:  # Else it was lost before.
+            # A failed send may already have reported the member as disconnected.
+            if not send(member, message) and member in self._awaited:
                 self._awaited.remove(member)
         if number == self._id:
             self._look_at_others()
 
     def _on_own(self, number: int, durable: bool) -> None:
-        """This node's own promise or vote is durable."""
+        """Count this node's own promise or vote once it is durable."""
         if number == self._id and durable:
             self._agreed(self._coordinator.ports.number)
 
@@ -374,7 +374,7 @@ class RegisterOperation:
         self._look_at_others()
 
     def _register_in(self, message: RegisterReply) -> Register | None:
-        """What a replica holds. Raises `PeerError`."""
+        """Return the replica's copy, which a reply omits if it equals ours. Raises `PeerError`."""
         if message.body:
             if digest_of(self._key, message.body) != message.digest:
                 raise PeerError("a peer's record of a conflicts=none key does not match its digest")
@@ -402,7 +402,7 @@ class RegisterOperation:
             self._coordinator.cross_region.send(self._key, self._body, bucket.flags, placement, None, self._push)
 
     def _look_at_others(self) -> None:
-        """Go on by another way if no majority can come of this phase."""
+        """Retry or fail if the current phase can no longer reach a majority."""
         waiting = self._awaited.copy()
         if not self._registers.abstains(self._key):
             waiting.append(self._coordinator.ports.number)
@@ -414,7 +414,7 @@ class RegisterOperation:
             self._lack([member for side in self._sides for member in side if member not in waiting])
 
     def _on_copies(self) -> None:
-        """A majority has told what it holds."""
+        """Choose the latest of the copies that a majority has sent, and continue with the next phase."""
         found = [register for register, _ in self._copies.values() if register is not None]
         try:
             base = latest(found, partial(self._coordinator.storage.pages.synced, self._key)) if found else None
@@ -428,7 +428,7 @@ class RegisterOperation:
         ]
         decided = base is None or (ballot_of(base) != NO_BALLOT and is_majority(self._sides, voters))
         if self._synced and base is not None and ballot_of(base).ring_version != self._version:
-            decided = False  # A power failure may have taken promises of that ring, and a higher proposal may remain.
+            decided = False  # A power failure may have erased that ring's promises, so a higher proposal may exist.
         if self._ballot != NO_BALLOT:
             self._propose(base, decided)
         elif decided:
@@ -439,7 +439,7 @@ class RegisterOperation:
     # --- proposing ---
 
     def _propose(self, base: Record | None, decided: bool) -> None:
-        """Apply the requests to `base`. `decided`: a majority has it, so it may be shown."""
+        """Apply the requests to `base`, and answer or propose. `decided` means that clients may already see `base`."""
         if base is not None and base is not self._held.register:
             self._registers.note_operations(self._key, self._held, base)
         value, events = self._value_of(base)
@@ -447,13 +447,14 @@ class RegisterOperation:
         done = [results for dot, results in self._proposed if covers(known, *dot)]
         if not self._apply_all(value, events, done[0] if done else None):
             return
-        # Those who have promised a ballot have no vote until something is accepted under it.
+        # After a prepare, even an unchanged value is proposed: a replica's promise suspends its vote until then.
         if decided and not value.changed and (self._ballot == NO_BALLOT or value.record is None):
             self._answer()
             return
         ballot = self._ballot
-        goes_on = ballot == NO_BALLOT and not decided  # Then nothing can have come between.
-        if ballot == NO_BALLOT:  # It goes on in its round, or has only looked.
+        # The proposer continues its own round, with no wait in which it could be overtaken.
+        goes_on = ballot == NO_BALLOT and not decided
+        if ballot == NO_BALLOT:  # No prepare phase has run.
             if not value.changed:
                 if all(_takes_guess(one) for one in self._requests):
                     self._answer()
@@ -467,7 +468,8 @@ class RegisterOperation:
         assert value.record is not None, "a value that was not decided is one"
         ballot = Ballot(ballot.ring_version, ballot.round, ballot.proposer, ballot.step + 1)
         body = self._encoded(base, value, value.record, ballot)
-        if len(body) > RECORD_BYTES_MAX * (1 if value.pending is None else 3):  # Room for an intent and marks.
+        # An intent and commit records need extra room.
+        if len(body) > RECORD_BYTES_MAX * (1 if value.pending is None else 3):
             self._fail("caller", _TOO_LARGE)
         elif self._registers.frozen and value.pending != pending_of(self._held.register):
             self._fail("overloaded", "a transaction on this key waits for a backup to begin")
@@ -484,7 +486,8 @@ class RegisterOperation:
         return encode_register(record, ballot, value.operations, value.refused, senders, pending, trace)
 
     def _apply_all(self, value: RegisterValue, events: OwnEvents, done: list[Result | Blocked] | None) -> bool:
-        """Set the results, unless the requests are `done`, and store new pages. False: this attempt has ended."""
+        """Compute the results, unless an earlier proposal has `done` so, and store new pages. False ends this
+        attempt."""
         pages, marker = self._coordinator.storage.pages, events.marker
         try:
             self._results = done or [self._apply(value, one) for one in self._requests]
@@ -518,7 +521,7 @@ class RegisterOperation:
         if recent.register_may_have_forgotten(key, value.record, listed, request, waited_ms):
             return Failure("unknown", FORGOTTEN)
         if request.operation in listed and recent.has_proposed(key, request):
-            request = replace(request, repeated=True)  # HTTP clients need not mark their repeats.
+            request = replace(request, repeated=True)  # HTTP clients need not flag their repeats.
         elif recent.cannot_compare(key, value.record, listed, request):
             return Failure("unknown", FORGOTTEN)
         result = _applied(value, request)
@@ -528,15 +531,15 @@ class RegisterOperation:
 
     def _may_have_dropped_receipt(self, delivery: Delivery) -> bool:
         view = self._coordinator.view
-        if delivery.member not in view.names:  # Registers keep only the receipts of members.
+        if delivery.member not in view.names:  # Registers keep completion records only for members.
             return delivery.attempt > 0 or self._version > delivery.ring_version
-        # A key loses its receipts if its bucket leaves `conflicts=none` and returns, which takes two ring versions.
+        # A key loses its completion records if its bucket leaves `conflicts=none` and returns, in two ring versions.
         if not delivery.attempt or self._version <= delivery.ring_version + 1:
             return False
         return view.left_none_version > delivery.ring_version or view.serving_version > delivery.ring_version + 1
 
     def _is_overtaken(self, ballot: Ballot) -> bool:
-        """Has another proposer been faster, as far as this node knows?"""
+        """True if the local copy or promise shows that another proposer has overtaken this ballot."""
         try:
             held = self._registers.held(self._key)
         except StorageError:
@@ -544,7 +547,7 @@ class RegisterOperation:
         return held.digest != self._held.digest or ballot < self._registers.promised(self._key, held)
 
     def _accept(self, ballot: Ballot, body: bytes, value: RegisterValue, marker: int) -> None:
-        """Store the proposal here, and then have the others accept it."""
+        """Store the proposal locally, and then ask the other replicas to accept it."""
         key, dot = self._key, value.dot
         synced = (
             self._bucket.synced
@@ -552,7 +555,7 @@ class RegisterOperation:
             or self._registers.syncs_commit(key, self._held, value.pending)
         )
         self._open()
-        self._sent, self._body, self._pages = True, body, None  # Another proposal needs another event.
+        self._sent, self._body, self._pages = True, body, None  # The prepared pages belong to this dot alone.
         if dot is not None:
             self._proposed.append((dot, self._results))
         number, votes = self._id, not self._registers.abstains(key)
@@ -570,7 +573,7 @@ class RegisterOperation:
             if votes and not synced:
                 self._on_own(number, True)
 
-        # The others may have it before it is synced here.
+        # The other replicas may receive the proposal before it is synced here.
         self._registers.write(key, body, ballot, self._held, marker, False, on_written, None)
         if synced:
             self._registers.sync(key, self._on_own if votes else no_waiter, number)
@@ -597,13 +600,13 @@ class RegisterOperation:
         return [(member, self._outcomes.asked_ms(member)) for member in self._awaited]
 
     def on_silent(self, member: int) -> None:
-        """All were asked already."""
+        """Do nothing: every replica has been asked, so none can replace the silent one."""
 
     def _left_ms(self) -> int:
         return max(1, int(self._ends_ms - self._coordinator.ports.clock.monotonic_ms()))
 
     def _retry_now(self, number: int) -> Callable[[], None]:
-        """Begin again, unless the phase `number` is over by then."""
+        """Return a callback that restarts the operation, unless the phase `number` has ended by then."""
 
         def again() -> None:
             if number == self._id and self._requests:
@@ -612,7 +615,7 @@ class RegisterOperation:
         return again
 
     def _give_up_phase_later(self) -> None:
-        """A replica has refused the ballot. The others may still make a majority, unless they have stopped."""
+        """After a replica refuses the ballot, wait briefly for the others to form a majority, and then retry."""
         coordinator, number = self._coordinator, self._id
 
         def give_up() -> None:
@@ -622,7 +625,7 @@ class RegisterOperation:
         coordinator.ports.scheduler.call_later(OUTBID_WAIT_MS + coordinator.peers.patience_ms(self._others), give_up)
 
     def _retry_later(self) -> None:
-        """Another proposer is at work: give it time to finish, which takes two round trips."""
+        """Retry after a random delay that gives a competing proposer its two round trips."""
         coordinator = self._coordinator
         self._attempts += 1
         longest_ms = min(BACKOFF_MS << self._attempts, BACKOFF_MAX_MS)
@@ -663,7 +666,7 @@ class RegisterOperation:
         self._end()
 
     def _end(self) -> None:
-        """Let those that wait have their turn, whatever happens: else the key stayed locked."""
+        """Answer the requests and release the key, even if a reply callback raises."""
         coordinator = self._coordinator
         requests, self._requests = self._requests, []
         if not requests:

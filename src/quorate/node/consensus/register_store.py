@@ -1,11 +1,7 @@
-"""This node's registers (`node.consensus.registers`): what it has accepted, and what it has promised.
+"""An acceptor's storage: the records that this node has accepted, and its open `promises`.
 
-What a key's record says of its ballot is what this node has accepted. What it has promised beyond that is in
-`promises`.
-
-A copy also comes by repair, by a transfer, or from a proposer while this node does not vote. It is stored if its ballot
-is the greater one. If a greater ballot was promised before, the copy is no vote: the proposer of that ballot does not
-know of it, and may replace it.
+Copies also arrive by repair and transfer, and are stored if their ballot is higher. Such a copy is not a vote while a
+promise of a still higher ballot is open: that ballot's proposer has not seen the copy, and may replace it.
 """
 
 from __future__ import annotations
@@ -40,7 +36,7 @@ from quorate.storage.commit_queue import CommitQueue
 
 
 class Held:
-    """What this node holds of a key."""
+    """This node's copy of a register, both encoded and decoded. `register` is None if the key is absent."""
 
     __slots__ = ("ballot", "body", "digest", "marker", "register")
 
@@ -54,14 +50,14 @@ class Held:
 
 _NOTHING: Final = Held(None, 0, ABSENT_DIGEST, b"")
 _DECODED_BYTES_MAX: Final = 8 * KIB
-"""Of one encoded register that is kept decoded."""
+"""Maximum encoded size of a register in the cache of decoded registers."""
 _ALL_DECODED_BYTES_MAX: Final = 2 * MIB
 _DECODED_ENTRY_BYTES: Final = 512
-"""What each counts for beside its encoded size."""
+"""Estimated memory of one cache entry, in addition to its encoded size."""
 
 
 class RegisterStore:
-    """Of one node."""
+    """Reads and writes this node's registers, and tracks their promises, pending syncs and open transactions."""
 
     def __init__(
         self, engine: Engine, commits: CommitQueue, records: RecordStore, view: ClusterView, syncs_transactions: bool
@@ -72,27 +68,27 @@ class RegisterStore:
         self._records = records
         self._view = view
         self._decoded: dict[bytes, tuple[bytes, Register]] = {}
-        """Storage key → a recent register, encoded and decoded. A transaction writes a key twice in a row."""
+        """Storage key → a recent register, encoded and decoded. This pays because a transaction writes a key twice."""
         self._decoded_bytes = 0
         self.promises = Promises(engine, commits)
         self.traced = TracedBuckets(engine, commits, view)
         self.syncing: dict[bytes, int] = {}
-        """Storage key → how many copies were accepted that are to be synced first. A loss of power may take them back,
-        and this node would not know: nobody is shown them before."""
+        """Storage key → how many of its writes await a sync. Readers wait for it, since a power failure could undo
+        them."""
         self.open: dict[bytes, Pending] = {}
-        """Storage key → its intent and marks. After a restart, the sweep adds those that are stored."""
+        """Storage key → its intent and commit records. After a restart, the background sweep finds the stored ones."""
         self.watched: Container[bytes] = ()
         self.on_watched: Callable[[bytes], None] = lambda key: None
         """Called when a `watched` key is written (`node.consensus.watches`)."""
         self.frozen = False
-        """No intent or mark may change (`node.transactions.backup_pause`)."""
+        """While true, no intent or commit record may change (`node.transactions.backup_pause`)."""
         self.abstains: Callable[[bytes], bool] = lambda key: False
-        """May this node have forgotten what it has promised about a key, or accepted? Then it does not vote."""
+        """Returns True if this node must not vote on a key, because it may have forgotten earlier votes."""
         self.on_damaged: Callable[[bytes], None] = lambda key: None
-        """Called with each key whose record turns out to be damaged. Raises `StorageError`."""
+        """Called with each key whose record is found damaged. May raise `StorageError`."""
 
     def held(self, key: bytes) -> Held:
-        """What this node holds, for whoever may show it to others. Raises `StorageError`, `DamagedRecord`."""
+        """Return the local copy of a key. Raises `StorageError` or `DamagedRecord`."""
         try:
             stored = self._records.read_written(key)
             if stored is None:
@@ -104,7 +100,7 @@ class RegisterStore:
             raise DamagedRecord(str(error)) from error
 
     def _decode(self, key: bytes, body: bytes) -> Register:
-        """Raises `msgspec.DecodeError`."""
+        """Decode a register, using the cache. Raises `msgspec.DecodeError`."""
         known = self._decoded.get(key)
         if known is not None and known[0] == body:
             return known[1]
@@ -113,7 +109,7 @@ class RegisterStore:
         return register
 
     def remember(self, key: bytes, body: bytes, register: Register) -> None:
-        """`register` is the decoded `body`, and may be needed again soon."""
+        """Cache `register` as the decoded form of `body`, unless it is large."""
         if len(body) > _DECODED_BYTES_MAX:
             return
         if self._decoded_bytes >= _ALL_DECODED_BYTES_MAX:
@@ -124,17 +120,17 @@ class RegisterStore:
         self._decoded[key] = (body, register)
 
     def promised(self, key: bytes, held: Held) -> Ballot:
-        """The greatest ballot that was promised or accepted."""
+        """Return the highest ballot that this node has promised or accepted for the key."""
         accepted = self.promises.removed if held.ballot == NO_BALLOT else held.ballot
         return max(accepted, self.promises.given.get(key, NO_BALLOT))
 
     def votes(self, key: bytes, held: Held) -> bool:
-        """Is what this node holds its vote?"""
+        """True if the local copy counts as a vote: the node does not abstain, and has promised no higher ballot."""
         given = self.promises.given.get(key) if self.promises.given else None
         return (given is None or given <= held.ballot) and not self.abstains(key)
 
     def doubts(self, key: bytes) -> bool:
-        """Is what this node holds of `key` no vote, or can it not be read?"""
+        """True if the local copy of `key` is not a vote, or cannot be read while a promise is open."""
         if self.abstains(key):
             return True
         try:
@@ -143,7 +139,7 @@ class RegisterStore:
             return True
 
     def remove(self, key: bytes, digest: int, callback: CommitCallback, argument: Any) -> bool:
-        """As `RecordStore.remove`. Whoever writes the key again begins above the ballot of what was removed."""
+        """Remove a record if it has this digest, and remember its ballot so that a new write of the key exceeds it."""
         held = self.held(key)
         if held.digest == digest:
             self.promises.on_removed(held.ballot)
@@ -151,7 +147,7 @@ class RegisterStore:
         return self._records.remove(key, digest, callback, argument)
 
     def promise(self, key: bytes, ballot: Ballot, synced: bool, callback: CommitCallback, argument: Any) -> None:
-        """Accept nothing below `ballot` from now on; `callback(argument, durable)` follows. Raises `Overloaded`."""
+        """Promise to accept no lower ballot, and then call `callback(argument, durable)`. Raises `Overloaded`."""
         self.promises.give(key, ballot)
         self._commits.wait(synced, callback, argument)
 
@@ -166,10 +162,8 @@ class RegisterStore:
         callback: CommitCallback,
         argument: Any,
     ) -> None:
-        """Accept a register with this ballot, which was not outbid, in place of what is held.
-
-        `callback(argument, durable)` follows.
-        """
+        """Replace the local copy with `body`, and then call `callback(argument, durable)`. The caller checks
+        `ballot`."""
         if self.promises.given:
             self.promises.keep(key, ballot)
         self.note_pending(key, body)
@@ -181,7 +175,7 @@ class RegisterStore:
             self.on_watched(key)
 
     def note_pending(self, key: bytes, body: bytes) -> None:
-        """`body` is what this node stores."""
+        """Record the transaction trace, intent and commit records of a register that this node stores."""
         self._note_trace(key, body)
         try:
             pending = self._decode(key, body).pending if may_have_pending(body) else None
@@ -198,17 +192,17 @@ class RegisterStore:
             self.traced.note(key, trace)
 
     def note_operations(self, key: bytes, held: Held, register: Record) -> None:
-        """Remember the operation ids that are lost when `register` takes the place of what is held."""
+        """Remember the operation ids that the key loses when `register` replaces the local copy."""
         self._records.recent.note_register(key, operations_of(held.register), register, operations_of(register))
 
     def syncs_step(self, asked: bool) -> bool:
-        """Must this node sync before it answers a proposer? `asked`: `node.transactions.protocol.needs_sync`."""
+        """True if this node syncs before it answers. `asked` means that the transaction step requires a sync."""
         return asked and self.syncs_transactions
 
     def syncs_commit(self, key: bytes, held: Held, pending: Pending | None) -> bool:
-        """Does a record with `pending` bring the commit of several keys, which this disk may not have yet?
+        """True if `pending` has a multi-key commit record that this disk may lack, so that the write needs a sync.
 
-        Any write can bring it, if this node has missed the commit. A reader must not see it before it is synced.
+        Any write can bring a commit that this node has missed, and readers must not see it before it is synced.
         """
         if pending is None or not self.syncs_transactions:
             return False
@@ -216,18 +210,19 @@ class RegisterStore:
         return not all(is_marked(on_disk, mark.transaction) for mark in pending.marks if mark.keys)
 
     def syncs_copy(self, body: bytes) -> bool:
-        """Must this copy from a repair, transfer or restore be synced? It may replace one that a transaction synced."""
+        """True if a copy from repair, transfer or restore needs a sync, as it may replace a transaction's synced
+        write."""
         return self.syncs_transactions and (trace_in(body) != 0 or may_have_pending(body))
 
     def when_synced(self, key: bytes, callback: CommitCallback, argument: Any) -> None:
-        """Call `callback(argument, durable)` when others may be shown what is held: now, unless it is `syncing`."""
+        """Call `callback(argument, durable)` immediately, or after the sync if a write of the key awaits one."""
         if key in self.syncing:
             self._commits.wait(True, callback, argument)
         else:
             callback(argument, True)
 
     def sync(self, key: bytes, callback: CommitCallback, argument: Any) -> None:
-        """Sync what was just written without; `callback(argument, durable)` follows."""
+        """Sync a key that was just written without a sync, and then call `callback(argument, durable)`."""
         self.syncing[key] = self.syncing.get(key, 0) + 1
         self._commits.wait(True, self._on_synced, (key, callback, argument))
 
@@ -240,8 +235,10 @@ class RegisterStore:
         callback(argument, durable)
 
     def learn(self, key: bytes, body: bytes, synced: bool, callback: CommitCallback, argument: Any) -> None:
-        """Take in a copy that came by repair or transfer; `callback(argument, durable)` follows. Raises `StorageError`,
-        `PeerError`."""
+        """Store a copy from repair or transfer if it is newer, and then call `callback(argument, durable)`.
+
+        Raises `StorageError` or `PeerError`.
+        """
         theirs = register_of_peer(body)
         if theirs.elements:
             self._records.pages.require(key, theirs)
@@ -263,8 +260,10 @@ class RegisterStore:
 
 
 def marker_after(held: Held, clock: VersionVector) -> int:
-    """The marker beside a record with this clock when it takes the place of what is held: this store still vouches for
-    its actor if both know the same of it (`dynamo.versions.actor`)."""
+    """Return the actor marker to store when a record with `clock` replaces the local copy.
+
+    This store may keep using its actor only if both clocks agree about it (`dynamo.versions.actor`).
+    """
     marker = held.marker
     if not marker or held.register is None:
         return 0

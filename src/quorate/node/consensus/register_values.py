@@ -1,18 +1,15 @@
-"""What requests make of a register's value: one after the other, and each sees what those before it have done.
+"""Applies requests to a register's value in order, without any IO. Proposers and transactions both use it.
 
-A register's history is a line, so every write replaces all that is there, and its outcome is exact. The versions are
-made like all others (`dynamo.versions.new_versions`): an event that was never decided is another actor's than any later
-one, so a client's context fits one state only.
+A register has no concurrent versions, so every write replaces the whole value and has an exact outcome. Each version
+still gets a dot. A proposal that was never decided shares its actor with no later one, so a client's context matches
+exactly one state.
 
-Expiry is an event as well: the first request that finds the value expired deletes it. So a context from before fits no
-more, and a node whose clock is behind cannot bring the value back.
+Expiry is a write too: the first request that finds the value expired deletes it. So a node whose clock is behind cannot
+bring the value back.
 
-A repeated write is recognised as long as the register remembers its operation, whatever was written since. So it is
-done once, and answered as done although its condition is not met any more. The proposer keeps older repeats away
-(`node.retries.recent_operations`).
-
-A refusal of a repeated write is stored as well: an earlier attempt may still be on its way, and the condition be met
-when it arrives.
+The register remembers the ids of recent operations. A repeat of one is answered as done, even if its condition no
+longer holds. The proposer refuses older repeats (`node.retries.recent_operations`). A refused repeat is remembered too,
+because an earlier attempt may still arrive when the condition holds.
 """
 
 from __future__ import annotations
@@ -49,12 +46,15 @@ from quorate.node.store import got
 Request = GetRequest | PutRequest
 Result = GetResult | PutResult | Failure
 NextEvent = Callable[[Record | None], tuple[Actor, int]]
-"""The actor and the HLC time of an event that follows those in a record."""
+"""Returns the actor and HLC time for the next version of a record."""
 _NO_PAGES: Final = PageSet()
 
 
 class RegisterValue:
-    """`record` is the value by now. Requests may raise `PagesMissing` and `Unrehearsed`."""
+    """A register while requests change it. `record` is its current value.
+
+    Requests may raise `PagesMissing` and `Unrehearsed`.
+    """
 
     __slots__ = (
         "_clock",
@@ -84,9 +84,9 @@ class RegisterValue:
         pages: PageSet | None = None,
         fanout: int = 0,
     ) -> None:
-        """`base`: the value that was decided last. `ttl_ms`: the bucket's.
+        """`base` is the value to start from, and `ttl_ms` is the bucket's default TTL.
 
-        `fanout`: of the `pages` of a collection that becomes large; 0: it gets none.
+        `fanout` is the page fanout for a collection that grows large; with 0, collections stay unpaged.
         """
         self.pages = pages or _NO_PAGES
         self.fanout = 0 if pages is None else fanout
@@ -98,16 +98,16 @@ class RegisterValue:
         self.operations = operations_of(base)
         self.refused = self._refused_before = refused_by(base)
         self.pending = self._pending_before = pending_of(base)
-        """`node.transactions.intents` changes this, and keeps requests away from a value under an intent."""
+        """The key's intent and commit records. Only `node.transactions.intents` changes or obeys them."""
         self._senders = senders_of(base)
         self._receipts: Receipts | None = None
-        """Unpacked when a forwarded write needs them."""
+        """The completion records, unpacked when the first forwarded write needs them."""
         self.dot: Dot | None = None
-        """Of the last event; None: the value was not changed."""
+        """The dot of the latest write; None if no request has changed the value."""
 
     @property
     def changed(self) -> bool:
-        """Is there anything to store?"""
+        """True if the requests have changed anything that the register stores."""
         if self._receipts is not None and self._receipts.changed:
             return True
         return self.dot is not None or self.refused != self._refused_before or self.pending is not self._pending_before
@@ -119,7 +119,7 @@ class RegisterValue:
         return self._rules.ttl_ms
 
     def advance(self) -> None:
-        """Give the register a new version. Its value and its lifetime stay."""
+        """Give the register a new version with the same value and TTL."""
         record = self.record
         if record is not None and record.elements:
             actor = self.next_event(record)[0]
@@ -132,11 +132,11 @@ class RegisterValue:
             self._write(b"", "", TOMBSTONE, 0)
 
     def senders(self, members: Container[int]) -> tuple[Sender, ...]:
-        """The receipts to store."""
+        """Return the completion records to store with the register."""
         return self._senders if self._receipts is None else self._receipts.stored(members)
 
     def apply(self, request: Request) -> Result:
-        """Do what `request` asks for, or say why not."""
+        """Apply one request, and return its result or failure."""
         if isinstance(request, PutRequest) and request.delivery is not None:
             return self._apply_once(request, request.delivery)
         return self._apply(request)
@@ -150,7 +150,7 @@ class RegisterValue:
         result = self._apply(request)
         assert not isinstance(result, GetResult), "a put has the result of a put"
         if delivery.attempt and self.record is None:
-            self._write(b"", "", TOMBSTONE, 0)  # A receipt needs a record.
+            self._write(b"", "", TOMBSTONE, 0)  # A completion record needs a record to live in.
         if delivery.attempt or self.changed:
             self._receipts.note(delivery, request, result)
         return result
@@ -178,14 +178,14 @@ class RegisterValue:
         return found
 
     def _repeated(self, request: PutRequest) -> PutResult | Failure | None:
-        """The result if this write was done before. Raises `CallerError` if its id is that of another write."""
+        """Return the result of a write that has already run, or None. Raises `CallerError` if its id was reused."""
         record, operation = self.record, request.operation
         if not operation or record is None:
             return None
         if operation in self.refused:
             return self._refused()
         done = done_before(record, request)
-        if done is not None and not record.elements:  # These were added since.
+        if done is not None and not record.elements:  # Elements would mean that the key has changed since.
             return self._done()
         if done is not None or operation in self.operations or has_ended(record, operation):
             if done is None and not request.repeated:
@@ -213,11 +213,11 @@ class RegisterValue:
     def _write(
         self, value: bytes, content_type: str, kind: int, expiry_ms: int, operation: int = 0, repeated: bool = False
     ) -> None:
-        """Replace everything by one value."""
+        """Replace the register's whole content with one value or tombstone."""
         seen = context_of(self.record)
         actor, time = self.next_event(self.record)
         record = update(self.record, seen, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
-        if has_long_list(record):  # From before a change of `conflicts`.
+        if has_long_list(record):  # The list of retries dates from before a change of `conflicts`.
             record = Record(record.clock, [with_needed_retries(record.siblings[0], 0, self._rules)], record.elements)
         self.record = shortened(record)
         self.dot = (actor, self.record.clock[actor])
@@ -250,7 +250,7 @@ class RegisterValue:
         return outcomes
 
     def _change_lifetime(self, change: Change) -> PutResult:
-        """An event like any other, though the value stays."""
+        """Change the TTL, which gives the key a new version although its value stays."""
         before, record, expiry_ms = self._read(), self.record, change.value
         assert isinstance(expiry_ms, int)
         if record is None or not before.found or not _may_expire(before, expiry_ms, change.conditions):
@@ -273,13 +273,15 @@ class RegisterValue:
 
 
 def _is_a_clients(request: Request) -> bool:
-    """Any replica may end an interrupted write (`node.consensus.settling`). Its clock must not decide an expiry."""
+    """False for a write from `settling`, which any replica may send: its clock must not decide an expiry."""
     return not isinstance(request, PutRequest) or not request.repeated or bool(request.operation)
 
 
 def _outdated(context: Context) -> Context:
-    """One that the present value does not fit, for a writer that has not seen it. It has no time: this would be the
-    present value's, from which a client's lock gets its token."""
+    """Return a context that does not match the current value, for a writer that has not seen that value.
+
+    Its time is 0, because clients derive lock tokens from the time and must not get the current holder's.
+    """
     actor, counter = next(iter(context.clock.items()))
     clock = {**context.clock, actor: counter - 1}
     if counter == 1:
@@ -288,8 +290,7 @@ def _outdated(context: Context) -> Context:
 
 
 def _may_expire(before: GetResult, expiry_ms: int, conditions: int) -> bool:
-    """Does a value keep the conditions under which its lifetime is to be changed? One that never expires lives longer
-    than all others."""
+    """True if the NX, XX, GT and LT conditions allow the new expiry. No expiry counts as later than any other."""
     found = before.collection or before.siblings[-1]
     now = found.expiry_ms or 1 << 62
     return not (

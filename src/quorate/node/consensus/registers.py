@@ -1,29 +1,22 @@
-"""Registers: the keys of buckets without conflicts (`conflicts=none`), each decided by its own replicas.
+"""Registers are the keys of `conflicts=none` buckets. This module encodes and compares their copies.
 
-This is CASPaxos (Rystsov, arXiv 1802.07000): Paxos for one value that changes, without a log. A *proposer*, one of the
-key's replicas, makes the new value of the old one. Every replica is an *acceptor*.
+A register changes by CASPaxos (Rystsov, arXiv 1802.07000): Paxos for one changing value, without a log. Every replica
+is an *acceptor*, and any of them can be the *proposer*.
 
-1. *Prepare*: the proposer chooses a ballot that is greater than all it has heard of. Acceptors promise to accept
-   nothing smaller, and send what they hold. A majority is needed.
-2. *Accept*: the proposer applies the change to the value with the greatest ballot, and sends the result under its own
-   ballot. It is decided when a majority has stored it.
+1. *Prepare*: the proposer chooses a ballot above all that it has seen. A majority of acceptors promise to accept no
+   lower one, and send their copies.
+2. *Accept*: the proposer applies the change to the copy with the highest ballot, and sends the result under its own
+   ballot. The result is decided when a majority has stored it.
 
-A proposer that has prepared a round goes on in it with one step after the other, without preparing again: one round
-trip for each write. Others take a greater round, whose ballots are greater than all steps of that one.
+A proposer that has prepared a round continues it in numbered steps, with one round trip for each write. Any higher
+round outranks all of these steps.
 
-*The record is the state*: it carries its ballot (`record_types.Register`). Of two copies of a key, the one with the
-greater ballot counts, as a whole. So repair, transfers and backups move registers as they move all records. A copy that
-came that way is as good as one that was accepted, unless a greater ballot was promised before: then the replica does
-not count it as its vote (`node.consensus.acceptor`).
+A record carries its ballot, and of two copies the one with the higher ballot wins as a whole. So repair, transfers and
+backups move registers like other records. A copy that arrives that way counts as the replica's vote, unless the replica
+has promised a higher ballot.
 
-*The ring may change.* Requests of another ring version are refused, and a ballot begins with the version that it was
-prepared under. While a plan moves a partition, a majority of each side is needed. So a majority of the replicas before
-and one of those after always have a replica in common, or the plan has filled those after
-(`node.membership.plans.advance`).
-
-Rejected: a leader for each partition, which has to be elected and to catch up before the first write. Times as ballots:
-a clock that is ahead would keep all others out. A ballot for each write that takes no steps: two round trips, or a
-promise for one more ballot stored with each write.
+A ballot begins with its ring version, and replicas refuse requests of other versions. While a plan moves a partition, a
+write needs a majority of both the old and the new replicas.
 """
 
 from __future__ import annotations
@@ -46,16 +39,16 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Register).decode
 
 _WITH_TRACE: Final = 0x90 + len(Register.__struct_fields__)
-"""How msgpack begins an array with all fields of a register. The trace is then its last byte."""
+"""The first msgpack byte of a register that has all its fields. Its last byte is then the trace."""
 _WITH_PENDING: Final = _WITH_TRACE - 1
 _HAS_PENDING: Final = 4
-"""Added to an encoded trace, so that a register without an intent or marks need not be decoded to find that out."""
+"""A flag in the encoded trace that shows, without decoding, that the register has an intent or commit records."""
 
 Merge = Callable[[Record, Record], Record]
-"""`sync`, or a function like it that can read pages."""
+"""Merges two records: `sync`, or a variant of it that can read pages."""
 
 ROUND_MAX: Final = 1 << 48
-"""No proposer gets there by counting. The next ring version begins with the first round again."""
+"""A bound on rounds that no proposer reaches by counting. Each ring version starts again at round 1."""
 CLOCK_ENTRIES_MAX: Final = 64
 
 
@@ -68,7 +61,8 @@ def encode_register(
     pending: Pending | None = None,
     trace: int = 0,
 ) -> bytes:
-    """The canonical bytes of `record` with this ballot, after the writes `operations`, and others that were refused."""
+    """Encode a register canonically. `operations` and `refused` are the ids of its recent applied and refused
+    writes."""
     clock = record.clock
     if not in_order(clock):
         clock = dict(sorted(clock.items()))
@@ -84,10 +78,9 @@ def encode_register(
 
 
 def shortened(record: Record) -> Record:
-    """`record` without the oldest actors in its clock, if there are too many. A register's history has no branches, so
-    they are of no use: a new actor may be needed whenever a write was interrupted.
+    """Drop the oldest actors from a clock that has too many. A register never merges, so it does not need them.
 
-    The latest ones of each member stay: it may be about to look whether a write of its own is in there.
+    Each member's newest actors stay, because its proposer may still look for the dot of an interrupted write.
     """
     clock = record.clock
     if len(clock) <= CLOCK_ENTRIES_MAX:
@@ -97,7 +90,7 @@ def shortened(record: Record) -> Record:
         if isinstance(element.value, Paged):
             standing.update([writer[0] for writer in element.value.writers])
     later: dict[int, int] = {}
-    """Member → how many actors it has that are later than the one that is looked at."""
+    """Member → how many of its actors are newer than the current one."""
     places: list[tuple[int, Actor]] = []
     for actor in sorted(clock, reverse=True):
         member = member_of(actor)
@@ -109,7 +102,7 @@ def shortened(record: Record) -> Record:
 
 
 def decode_register(body: bytes) -> Register:
-    """The register in `body`, with `NO_BALLOT` if it is a plain record. Raises `msgspec.DecodeError` if it is none."""
+    """Decode a register. A plain record gets `NO_BALLOT`. Raises `msgspec.DecodeError`."""
     try:
         register: Register = _decode(body)
     except (UnicodeDecodeError, RecursionError) as error:
@@ -120,7 +113,7 @@ def decode_register(body: bytes) -> Register:
 
 
 def register_of_peer(body: bytes) -> Register:
-    """The register that a peer has sent. Raises `PeerError` if it is none."""
+    """Decode a register that a peer has sent. Raises `PeerError` if it is invalid."""
     try:
         return decode_register(body)
     except msgspec.DecodeError as error:
@@ -128,9 +121,9 @@ def register_of_peer(body: bytes) -> Register:
 
 
 def latest(registers: Sequence[Record], merge: Merge = sync) -> Record:
-    """The state that counts among copies of one key; there is at least one.
+    """Return the current state of a key, given at least one copy.
 
-    Those without a ballot were written when the bucket had conflicts: they are merged, and the last write wins.
+    Copies without a ballot date from when the bucket was always writable. They are merged, and the last write wins.
     """
     found = _counting(registers)
     if ballot_of(found[0]) != NO_BALLOT:
@@ -142,7 +135,7 @@ def latest(registers: Sequence[Record], merge: Merge = sync) -> Record:
 
 
 def _counting(registers: Sequence[Record]) -> Sequence[Record]:
-    """The one that counts; or several, none of which has a ballot."""
+    """Return the copy with the highest ballot, or else the copies without a ballot that must be merged."""
     found = max(registers, key=ballot_of)
     if ballot_of(found) == NO_BALLOT:
         return registers
@@ -150,10 +143,10 @@ def _counting(registers: Sequence[Record]) -> Sequence[Record]:
 
 
 def is_later(one: Record, other: Record) -> bool:
-    """Does `one` take the place of `other`, another copy of the same key?
+    """True if `one` replaces `other`, another copy of the same key.
 
-    A record without a ballot was written before all that have one; or else after it, if it was made of it: then the
-    bucket had conflicts again for a while.
+    A record without a ballot is older than a register, unless it descends from that register. Then the bucket was
+    always writable for a while in between.
     """
     ballot, other_ballot = ballot_of(one), ballot_of(other)
     if NO_BALLOT in (ballot, other_ballot) and ballot != other_ballot:
@@ -164,7 +157,7 @@ def is_later(one: Record, other: Record) -> bool:
 
 
 def joined(bodies: Sequence[bytes], merge: Merge = sync) -> bytes:
-    """Several copies of a record as one. Raises `msgspec.DecodeError`."""
+    """Combine encoded copies of a key into the one that a replica should store. Raises `msgspec.DecodeError`."""
     if len(bodies) == 1:
         return bodies[0]
     registers = [decode_register(body) for body in bodies]
@@ -200,19 +193,19 @@ def trace_of(record: Record | None) -> int:
 
 
 def trace_in(body: bytes) -> int:
-    """The trace of an encoded record (`node.transactions.traces`)."""
+    """Read the transaction trace of an encoded record without decoding it (`node.transactions.traces`)."""
     return body[-1] & (_HAS_PENDING - 1) if body and body[0] == _WITH_TRACE else 0
 
 
 def may_have_pending(body: bytes) -> bool:
-    """Nearly always, the first byte of an encoded record shows that it has no field for an intent or marks."""
+    """False if an encoded record certainly has no intent or commit record. This reads at most two bytes."""
     if not body or body[0] < _WITH_PENDING:
         return False
     return body[0] != _WITH_TRACE or body[-1] & _HAS_PENDING != 0
 
 
 def pending_in(body: bytes) -> Pending | None:
-    """The intent and marks of an encoded record."""
+    """Return the intent and commit records of an encoded record; None if it has neither or is damaged."""
     if not may_have_pending(body):
         return None
     try:
@@ -228,7 +221,7 @@ def is_being_written(body: bytes) -> bool:
 
 
 class Majority:
-    """Who has agreed, as far as a majority of each side of the key's placement is needed."""
+    """Counts agreeing replicas until they are a majority of each side: old and new replicas during a plan."""
 
     __slots__ = ("_agreed", "_sides")
 
@@ -237,7 +230,7 @@ class Majority:
         self._agreed: list[int] = []
 
     def agree(self, member: int) -> bool:
-        """Have enough agreed, now that `member` has?"""
+        """Count `member`, and return True if there is now a majority."""
         if member not in self._agreed:
             self._agreed.append(member)
         return is_majority(self._sides, self._agreed)
@@ -246,12 +239,12 @@ class Majority:
         return member in self._agreed
 
     def possible(self, awaited: Collection[int]) -> bool:
-        """Could there be a majority with those who have not answered yet?"""
+        """True if there would be a majority should all `awaited` members agree."""
         return is_majority(self._sides, [*self._agreed, *awaited])
 
 
 def is_majority(sides: Sequence[Sequence[int]], members: Collection[int]) -> bool:
-    """Are `members` a majority of each side?"""
+    """True if `members` include a majority of each of these sets of replicas."""
     for side in sides:
         count = 0
         for number in side:

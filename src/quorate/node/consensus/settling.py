@@ -1,9 +1,8 @@
-"""Ends writes of registers that were interrupted between prepare and accept.
+"""Finishes register writes that were interrupted between prepare and accept.
 
-The replicas have promised a ballot, so their records do not count as votes, and each read of the key takes a write
-until one is accepted. This node ends promises that are older than any write takes, a few at a time. It does not leave
-this to the next writer: if only this node has promised the ballot, others can go on below it, and never ask for its
-vote.
+A replica with an open promise has no vote, so reads of the key are slow until it accepts a write. Each node therefore
+proposes a harmless write for its own stale promises. It cannot wait for the next writer: if only this node has promised
+the ballot, the others can continue below it forever.
 """
 
 from __future__ import annotations
@@ -22,24 +21,24 @@ from quorate.node.consensus.promises import Promises
 from quorate.node.crdt.changes import IF_ABSENT, IF_UNCHANGED
 
 INTERVAL_MS: Final = 2.0 * REQUEST_TIMEOUT_DEFAULT_MS
-"""A promise that is still there after so long belongs to nobody."""
+"""A promise that is still open after this long has outlived its proposer's request."""
 ENDED_AT_ONCE_MAX: Final = 64
 _NEVER: Final = Context({1: 1})
-"""No key is ever in this state: member 0 does not exist."""
+"""A version that no key has, because member 0 does not exist."""
 
 
 class Settling:
-    """Of one node, while it runs."""
+    """Periodically ends this node's stale promises, a few at a time."""
 
     def __init__(self, ports: Ports, coordinator: Coordinator, promises: Promises) -> None:
         self._ports = ports
         self._coordinator = coordinator
         self._promises = promises
         self._seen: dict[bytes, Ballot] = {}
-        """What was promised at the last look."""
+        """The promises that were open at the previous check."""
 
     def look(self) -> None:
-        """Now and from now on."""
+        """End the promises that have stayed open since the previous check, and schedule the next check."""
         given = self._promises.given
         view = self._coordinator.view
         ended = 0
@@ -48,7 +47,7 @@ class Settling:
                 continue
             if not _is_here(view, key):
                 if ballot.ring_version < view.version:
-                    self._promises.drop(key)  # Whatever comes for this key has a later ballot.
+                    self._promises.drop(key)  # Any future proposal for this key has a higher ballot.
             elif ended < ENDED_AT_ONCE_MAX and not view.is_retired(key):
                 ended += 1
                 self._ports.count("register_writes_ended")
@@ -57,18 +56,18 @@ class Settling:
         self._ports.scheduler.call_later(INTERVAL_MS, self.look)
 
     def _end(self, key: bytes) -> PutRequest:
-        """A write that leaves what is there, and a tombstone where there is nothing."""
+        """Return a write that keeps the key's value, or stores a tombstone if the key is absent."""
         _, bucket, name = split_storage_key(key)
         try:
             is_there = self._coordinator.storage.registers.held(key).register is not None
         except (StorageError, Overloaded):
             is_there = False
-        if is_there:  # By this node's clock it may have expired, and that may be ahead.
+        if is_there:  # `IF_ABSENT` could delete a key that has expired only by this node's clock.
             return PutRequest(bucket, name, delete=True, context=_NEVER, condition=IF_UNCHANGED, repeated=True)
         return PutRequest(bucket, name, delete=True, condition=IF_ABSENT, repeated=True)
 
 
 def _is_here(view: ClusterView, key: bytes) -> bool:
-    """Is `key` a register still, and this node a replica of it?"""
+    """True if `key` is still a register, and this node is still one of its replicas."""
     bucket = view.bucket_of(key)
     return bucket.serialised and bucket.placement_of(key).coordinates and not view.discards(key)

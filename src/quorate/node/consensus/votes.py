@@ -1,29 +1,18 @@
-"""May this node vote on registers? Not while it may have forgotten what it has promised or accepted
-(`node.consensus.registers`).
+"""Stops a node from voting on registers while it may have forgotten its promises or accepted values.
 
-A node forgets votes if its disk is lost, if its store is restored from an older copy, if the machine goes down before
-all writes are synced, or if a record or a promise is damaged. It could then answer with an older value, or accept what
-it has promised to refuse. Syncing every vote does not rule this out: a recent snapshot of a running node looks exactly
-like a disk after a power failure.
+A node forgets votes if its disk is lost or restored, if the power fails before a sync, or if a record or promise is
+damaged. Syncing every vote would not help: a recent snapshot of a running node looks exactly like a disk after a power
+failure. Asking the peers would not either: only its proposer knows about a promise that was in flight.
 
-So it *abstains* until two things have happened:
+So the node *abstains* until two things have happened, in this order:
 
-1. *The ring has another version* than any under which its former incarnation can have voted. Nobody counts votes of two
-   versions together, so what was promised or counted before is void. If the version does not change by itself, this
-   node has it changed.
-2. *Its copy is filled again*, after that: each partition was compared with so many of the other replicas that all that
-   was decided is among it (`dynamo.repair.bootstrap`).
+1. The ring has a newer version than any under which the node can have voted. Votes of different versions never count
+   together, so the forgotten ones are void. The node requests a new version if necessary.
+2. The node has bootstrapped again: it has compared each partition with enough replicas to have every decided value.
 
-A store that may be an older copy of itself abstains until its peers know better (`node.peers.known_incarnations`), as
-it does with its votes on the ring.
-
-If several replicas have lost their disks, filling may not bring back all that was decided. They then go on abstaining
-where that could show half a transaction (`node.transactions.emptied_check`).
-
-In a cluster that was made just now nobody has forgotten anything: `node.membership.paxos.recovery` tells.
-
-Rejected: to ask the others for their promises. One that was on its way to this node when it went down would count with
-its proposer, and no other node knows of it.
+A store that may be an older copy of itself also abstains until its peers have confirmed it. If several replicas have
+lost their disks, they keep abstaining where they could show half a transaction (`node.transactions.emptied_check`). The
+founders of a new cluster have nothing to forget.
 """
 
 from __future__ import annotations
@@ -60,7 +49,7 @@ _END: Final = b"\xff\xff\xff"
 
 
 class RegisterVotes:
-    """Of one node."""
+    """Decides whether this node abstains on a register, and drives the recovery that lets it vote again."""
 
     def __init__(
         self,
@@ -81,15 +70,15 @@ class RegisterVotes:
         self._asked_ms = -RENEWAL_INTERVAL_MS
         self._looking = False
         self._may_be_new = False
-        """The store began empty."""
+        """True if the store started empty, so this node may be founding a new cluster."""
         self._forgotten: int | None = None
-        """Up to this ring version, votes may be forgotten; None: none are."""
+        """The newest ring version whose votes this node may have forgotten; None if it remembers all."""
         noted = ports.engine.get(Space.META, FORGOTTEN_KEY)
         if noted is not None:
             raw = opened(noted)
             self._forgotten = _EVERY_VERSION if raw is None else msgspec.msgpack.decode(raw, type=int)
         self._damaged: dict[int, bool] | None = None
-        """Partitions with damaged records, if nothing else was forgotten."""
+        """The partitions with damaged records, if only these need to bootstrap again; otherwise None."""
         self._promises = storage.registers.promises
         self._withheld = storage.withheld
         self._emptied = storage.emptied
@@ -102,10 +91,10 @@ class RegisterVotes:
         return {Renewal: self.on_renewal}
 
     def start(self) -> None:
-        """Begin to abstain if this store has forgotten anything. Raises `StorageError`."""
+        """Begin to abstain if this store may have lost writes. Raises `StorageError`."""
         engine = self._ports.engine
         lost_memory = self._rings.chain.memory is Memory.LOST
-        # Stores that were detached together (`server.cluster.detaching`) were copied at different moments.
+        # Detached stores were copied at different moments, so only an empty store can belong to a new cluster.
         self._may_be_new = lost_memory and next(engine.scan(Space.DATA, b"", _END), None) is None
         if self._may_be_new and self._ports.options.anti_entropy_interval_ms > 0:
             self._emptied.begin()
@@ -115,20 +104,20 @@ class RegisterVotes:
             self._look()
 
     def forget(self) -> None:
-        """This store has forgotten votes. Raises `StorageError`."""
+        """Abstain on all registers, because this store has forgotten votes. Raises `StorageError`."""
         self._may_be_new = False
         self._forget_all()
 
     def _forget_all(self) -> None:
         if self._ports.options.anti_entropy_interval_ms <= 0:
-            return  # It serves what it has, as in `Bootstrap`.
+            return  # Without anti-entropy the node could never recover, so it serves what it has.
         self._damaged = None
         self._abstain()
 
     def _on_damaged(self, key: bytes) -> None:
-        """What was accepted under `key` is forgotten. Raises `StorageError`."""
+        """Abstain, and bootstrap the key's partition again, because its record is damaged. Raises `StorageError`."""
         if len(self._view.bucket_of(key).placement_of(key).all_replicas) == 1:
-            return  # No other replica can refill it, and the other keys need not wait.
+            return  # No other replica can restore the key, so abstaining would only block other keys.
         self._may_be_new = False
         if self._ports.options.anti_entropy_interval_ms <= 0:
             return
@@ -144,7 +133,7 @@ class RegisterVotes:
             self._look()
 
     def abstains(self, key: bytes) -> bool:
-        """May this node have forgotten what it has promised about the register `key`, or accepted?"""
+        """True if this node may have forgotten a promise or an accepted value of the register `key`."""
         if (self._forgotten is not None and not self._is_new()) or self._rings.chain.doubted:
             return True
         if self._withheld.given_up and self._withheld.holds(key):
@@ -158,11 +147,11 @@ class RegisterVotes:
         return self._forgotten is not None
 
     def _is_new(self) -> bool:
-        """Has the cluster been made just now, so that there was nothing to forget?"""
+        """True if this node has just founded the cluster, and so had no votes to forget."""
         return self._may_be_new and self._rings.founded
 
     def _note(self, version: int | None) -> None:
-        """Raises `StorageError`. Then this node abstains as it did, or from now on."""
+        """Store the newest ring version with forgotten votes. After a `StorageError`, the node still abstains."""
         if version == _EVERY_VERSION:
             self._forgotten = version
         document = None if version is None else sealed(msgspec.msgpack.encode(version))
@@ -170,7 +159,7 @@ class RegisterVotes:
         self._forgotten = version
 
     def _look(self) -> None:
-        """Is there anything to do by now?"""
+        """Advance the recovery, and check again later until it is finished."""
         self._looking = self._forgotten is not None
         if self._forgotten is None:
             return
@@ -182,7 +171,7 @@ class RegisterVotes:
                 log.debug("the disk has failed, which fences the node: it goes on abstaining (%s)", error)
 
     def _go_on(self) -> None:
-        """Take the next step towards voting again, if it can be taken now. Raises `StorageError`."""
+        """Take the next step towards voting again, if it is possible now. Raises `StorageError`."""
         assert self._forgotten is not None, "this is asked while votes are forgotten"
         version = self._view.version
         if self._is_new() or not self._view.has_registers:
@@ -198,7 +187,7 @@ class RegisterVotes:
             self._renew(version)
 
     def _renew(self, version: int) -> None:
-        """Have the ring get another version: by this node, or by one after the other that remembers its votes."""
+        """Propose a new ring version. If this node cannot, ask the usable members in rotation."""
         now_ms = self._ports.clock.monotonic_ms()
         if now_ms - self._asked_ms < RENEWAL_INTERVAL_MS:
             return
@@ -212,7 +201,7 @@ class RegisterVotes:
         self._decisions.decide(_renewed, decided)
 
     def on_renewal(self, member: int, message: Renewal, age_ms: float) -> None:
-        """`member` abstains until there is a newer ring than this."""
+        """Propose a new ring version for a member that abstains until there is one."""
         if message.ring_version == self._view.version and not self._decisions.deciding:
             self._decisions.decide(_renewed, lambda failure: None)
 

@@ -3,8 +3,8 @@
 A node sends its watch to the key's first usable replica, which proposes the writes. The watch names the version that
 the node has read, so a write between the read and the watch is not missed.
 
-The replica wakes one watch at a time, the one with the oldest client first. The turn ends when that node watches again
-or closes its watch. So clients of different nodes are served in the order of their arrival, and do not race.
+The replica wakes one watch at a time, starting with the oldest client. It wakes the next when that node watches again
+or closes its watch. So clients of different nodes are served in order of arrival, and do not race.
 
 Watches live only in memory, and their messages are not repeated. A watcher therefore also reads the key every
 `WATCH_RENEWAL_MS`: a lost watch costs time, never an element.
@@ -47,7 +47,7 @@ class Watches:
         return watch
 
     def on_disconnected(self, member: int) -> None:
-        """The watches at that member are lost. Their owners read again, and then choose another replica."""
+        """Wake the watches that `member` held. Their clients read again, and then watch at another replica."""
         for watch in [watch for watch in self._open.values() if watch.replica == member]:
             self._coordinator.ports.scheduler.call_soon(watch.wake)
 
@@ -85,7 +85,7 @@ class _Watch:
         self.key = key
         self.wake = wake
         self.replica = 0
-        """The member that has this watch; 0: none."""
+        """The replica that holds this watch; 0 if none does."""
 
     def wait(self, seen: Context, since_ms: int) -> None:
         self._watches.send(self, seen, since_ms)
@@ -108,10 +108,10 @@ class _Watchers:
         self._ports = coordinator.ports
         self._wake_here = wake_here
         self._entries: dict[bytes, dict[_Id, _Entry]] = {}
-        """By storage key."""
+        """Storage key → the watches on that key."""
         self._count = 0
         self._turns: dict[bytes, _Id] = {}
-        """Storage key → the watch that was woken, and has not answered."""
+        """Storage key → the watch that was woken last, until its node responds or times out."""
         self._due: set[bytes] = set()
         self._sweeps = False
         registers = coordinator.storage.registers
@@ -137,7 +137,8 @@ class _Watchers:
                 del self._entries[key]
 
     def _check_soon(self, key: bytes) -> None:
-        """After this turn's batch: the proposer sends its write then, and a watcher must get that first."""
+        """Check the key's watches after the current commit batch, so that a watcher receives the write before the
+        wake."""
         if key in self._entries and key not in self._due:
             self._due.add(key)
             self._coordinator.storage.commits.wait(False, self._check, key)

@@ -1,13 +1,13 @@
-"""Stops transactions while the nodes copy their stores for a backup, so that the copies show none of them in part.
+"""Stops transactions while the nodes copy their stores for a backup, so that no copy shows half of one.
 
-The nodes make their copies at different moments. If no intent or mark changes between the first and the last, a restore
-can resolve every intent by its primary. `quorate backup` takes all nodes through these stages:
+The nodes make their copies at different moments. If no intent or commit record changes between the first and the last,
+a restore can resolve every intent by its primary. `quorate backup` takes all nodes through these stages:
 
 1. `drain`: no commit begins, and those in flight finish. Few intents remain to block other requests.
-2. `freeze`: the node accepts no change of an intent or mark, even from a member that the command could not reach.
+2. `freeze`: the node accepts no change of an intent or commit record, even from a member that the command missed.
 3. `end`, when all have made their copies.
 
-A pause ends by itself unless it is renewed. If backups overlap, it lasts until the last one ends. `snapshots` pause
+A pause expires unless it is renewed. If backups overlap, it lasts until the last one ends. `snapshots` pause
 transactions too, but neither renew nor end the pause of a backup.
 """
 
@@ -26,7 +26,7 @@ _LOOK_MS: Final = 5
 
 
 class BackupPause:
-    """One for each node."""
+    """Holds back this node's transactions while any backup or snapshot needs them paused."""
 
     def __init__(self, ports: Ports, registers: RegisterStore) -> None:
         self._ports = ports
@@ -38,7 +38,7 @@ class BackupPause:
         self._snapshots: dict[int, bool] = {}
         """Id of a snapshot that pauses transactions → whether it also freezes them."""
         self.lapsed = False
-        """The latest pause of a backup has ended by itself."""
+        """True if the latest backup's pause expired before the backup ended it."""
 
     @property
     def holds(self) -> bool:
@@ -53,7 +53,7 @@ class BackupPause:
         return not self._running
 
     async def outside(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run work that changes intents or marks, when there is no pause."""
+        """Wait until no pause is in force, and then run work that changes intents or commit records."""
         while self.holds:
             await pause(self._ports, _LOOK_MS)
         self._running += 1
@@ -87,7 +87,7 @@ class BackupPause:
             self._release()
 
     def drain_for(self, snapshot: int, done: Callable[[None], None]) -> None:
-        """This pause has no lease: the caller must end it."""
+        """Pause transactions for a snapshot. This pause never expires, so the caller must call `end_for`."""
         self._snapshots[snapshot] = False
         run(self._drained(), done)
 

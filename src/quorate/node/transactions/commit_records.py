@@ -1,12 +1,12 @@
-"""Removes the marks of this node's transactions, with as few writes and syncs as possible.
+"""Removes the commit records of this node's transactions, with as few writes and syncs as possible.
 
-A mark may go once its intents are applied, and that is synced. The next commit at the same primary removes it without a
-write of its own. If none comes, it goes together with others, which share messages and engine batches.
+A commit record may go once its intents are applied and synced. The next commit at the same primary removes it for free.
+If none comes, it is removed together with others, which share messages and engine batches.
 
-Transactions that repeat on the same keys apply their intents without a sync: the next one's intents are synced, and
-replace them. Only the last of such a series has to make up for its sync.
+Transactions that repeat on the same keys apply their intents without a sync, because the next one's synced intents
+replace them. Only the last of such a series needs its own sync.
 
-This is only in memory. `recovery` removes the marks that a node has forgotten.
+This state is only in memory. `recovery` removes the commit records that a node has forgotten.
 """
 
 from __future__ import annotations
@@ -34,30 +34,31 @@ class _Primary:
     def __init__(self, since_ms: float) -> None:
         self.since_ms = since_ms
         self.latest_keys: tuple[KeyName, ...] = ()
-        """Of the latest mark."""
+        """The other keys that the latest transaction at this primary wrote."""
         self.finished: list[int] = []
-        """The transactions whose marks are no longer needed."""
+        """The transactions whose commit records are no longer needed."""
         self.unsynced: CommitRecord | None = None
-        """A power failure could bring back its intents."""
+        """The commit record whose intents were applied without a sync, so that a power failure could bring them
+        back."""
 
 
 class OwnMarks:
-    """One for each node."""
+    """Tracks the commit records that this node has written, until it has removed them."""
 
     def __init__(self, coordinator: Coordinator, backup_pause: BackupPause) -> None:
         self._coordinator = coordinator
         self._backup_pause = backup_pause
         self._primaries: dict[KeyName, _Primary] = {}
-        """The oldest comes first."""
+        """The primary keys with commit records to remove, oldest first."""
         self._is_looking = False
 
     def unsynced(self, primary: KeyName) -> CommitRecord | None:
-        """Ask before storing intents, and pass the result to `removable`."""
+        """Return the primary's unsynced commit record. Call this before storing intents, and pass it to `removable`."""
         known = self._primaries.get(primary)
         return None if known is None else known.unsynced
 
     def removable(self, primary: KeyName, unsynced: CommitRecord | None, prepared: Collection[KeyName]) -> list[int]:
-        """The transactions whose marks a commit may remove. It has synced its intents in the keys `prepared`."""
+        """Return the transactions whose commit records a commit may remove, having synced its intents in `prepared`."""
         known = self._primaries.get(primary)
         finished = [] if known is None else known.finished[: limits.COMMIT_RECORDS_MAX - 1]
         if unsynced is not None and all(key in prepared for key in unsynced.keys):
@@ -65,7 +66,7 @@ class OwnMarks:
         return finished
 
     def on_committed(self, primary: KeyName, mark: CommitRecord, removed: Sequence[int]) -> bool:
-        """True: apply the intents without a sync. False: call `on_finished` when they are synced."""
+        """Note a commit. If this returns True, apply its intents without a sync; else sync, and call `on_finished`."""
         known = self._entry(primary, renews=True, removed=removed)
         repeats = known.latest_keys == mark.keys and 0 < len(mark.keys) <= limits.FAN_OUT_REQUESTS_MAX
         known.latest_keys = mark.keys

@@ -47,7 +47,7 @@ from quorate.node.transactions.steps import Answer, ask_primary, send, send_some
 _AGAIN: Final = CommitResult(False)
 _RETRY_MS: Final = 50
 _ATTEMPTS_PER_PUT: Final = 1 << 10
-"""More than the node makes by itself while it forwards one put."""
+"""An inquiry raises the attempt number by this much, above any attempt made while forwarding the put."""
 _TOO_MANY_NAMES: Final = f"the names of a transaction's keys have at most {limits.COMMIT_NAMES_BYTES_MAX} bytes"
 
 
@@ -90,14 +90,14 @@ class Committer:
         run(send_to_all(self._coordinator, [self._live(key) for key in keys], Step(RELEASE, ticket=ticket)), _ignore)
 
     def _live(self, key: KeyName) -> KeyName:
-        """Intents and marks name stored buckets, so they stay valid when a bucket is deleted or replaced."""
+        """Add the live epoch to the bucket's name, so that intents stay valid if the bucket is deleted or replaced."""
         view = self._coordinator.view
         return (view.bucket_epochs.live(key[0]), key[1]) if view.has_bucket_epochs else key
 
     def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
         coordinator = self._coordinator
         born, version = coordinator.storage.epochs.born, coordinator.view.version
-        # All attempts go to one bucket epoch. A repeat that has only the name would be refused.
+        # All attempts must name the same bucket epoch. A repeat with only the bucket's name would be refused.
         request = replace(request, bucket=self._live(_name(request))[0])
         request, close = coordinator.deliveries.open(request, _ignore, born, version)
         return request, lambda: close(None)
@@ -105,7 +105,7 @@ class Committer:
     def inquiry(self, labelled: PutRequest) -> PutRequest:
         view, delivery = self._coordinator.view, labelled.delivery
         assert delivery is not None, "it has a label"
-        # Only a change of `conflicts` drops receipts, and every member takes part in that.
+        # Only a change of `conflicts` drops completion records, and every member knows of such a change.
         version = view.version if view.conflicts_version <= delivery.ring_version else delivery.ring_version
         delivery = replace(delivery, attempt=delivery.attempt + _ATTEMPTS_PER_PUT, ring_version=version)
         never = Context(NO_VERSION)
@@ -127,7 +127,7 @@ class Committer:
         return self.watches.open(key, wake)
 
     def _distance_ms(self) -> int:
-        """What the round trips of a commit may take if members are far away."""
+        """Return the extra time that a commit's round trips may take because members are far away."""
         return int(4 * self._coordinator.peers.patience_ms(self._coordinator.view.other_numbers))
 
     async def _run(self, commit: _Commit, reply: Callable[[CommitResult | Failure], None]) -> None:
@@ -141,11 +141,11 @@ class Committer:
                 mark = CommitRecord(intent.transaction, commit.written)
                 syncs_later = marks.on_committed(intent.primary, mark, finished)
         if isinstance(result, Failure) and result.kind == "unknown":
-            reply(result)  # `recovery` finishes it.
+            reply(result)  # The intents stay, and `recovery` resolves them.
             return
         done = isinstance(result, CommitResult) and result.done
-        # A client must not start large transactions faster than they are cleaned up. And its next request would time
-        # out behind a long write.
+        # Large transactions reply only after cleanup. Otherwise a client could start them faster than they are cleaned
+        # up, or its next request could time out behind a long write.
         is_long = commit.changes_max > limits.CHANGES_PER_TURN_MAX
         replies_first = len(commit.prepared) <= limits.FAN_OUT_REQUESTS_MAX and not is_long
         if replies_first:
@@ -162,7 +162,7 @@ class Committer:
 
 
 class _Commit:
-    """One attempt, with an id of its own."""
+    """One attempt to commit a transaction. Each attempt has its own transaction id."""
 
     def __init__(self, coordinator: Coordinator, request: CommitRequest, distance_ms: int) -> None:
         self._coordinator = coordinator
@@ -175,7 +175,7 @@ class _Commit:
         keys = len(request.writes) + len(request.reads)
         patience_ms = limits.INTENT_PATIENCE_MS + keys + distance_ms + request.waited_ms
         if keys > limits.ATOMIC_COMMAND_KEYS_MAX:
-            patience_ms = limits.COMMIT_MS_MAX  # Only a write that waits for it has a reason to abort it.
+            patience_ms = limits.COMMIT_MS_MAX  # Background recovery must not abort a large transaction.
         ports = coordinator.ports
         self.intent = Intent(ports.rng.below(1 << 63), ports.number, _name(primary), primary.context.clock, patience_ms)
         self.written = tuple([_name(write) for write in request.writes if write is not primary])
@@ -183,17 +183,18 @@ class _Commit:
         self.prepared: list[KeyName] = []
         """The keys that may have an intent."""
         self.changes_max = max([len(write.changes) for write in request.writes if write is not primary], default=0)
-        """Of one intent."""
+        """The largest number of changes in any one intent."""
 
     async def prepare(self) -> CommitResult | Failure | None:
-        """None: all intents are stored. Otherwise the result of this attempt, which has written nothing."""
+        """Store the intents. Return None on success, or else the result of this attempt, which has written nothing."""
         request = self._request
         step = Step(PREPARE, self.intent.transaction, request.ticket, self.intent)
         puts = [replace(write, step=step) for write in request.writes if write is not self._primary]
         if reads := request.reads:
-            guard = replace(step, action=GUARD, keys=(self.intent.primary,))  # 0.4.0 syncs it only if it names a key.
+            # Naming the primary keeps the message as 0.10 nodes send it.
+            guard = replace(step, action=GUARD, keys=(self.intent.primary,))
             puts += [PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=guard) for key, seen in reads.items()]
-        if any(put.condition for put in puts):  # The sender of unconditional writes has chosen their order.
+        if any(put.condition for put in puts):  # Unconditional writes keep the order that their caller chose.
             puts.sort(key=_name)
         for at in range(0, len(puts), limits.FAN_OUT_REQUESTS_MAX):
             chunk = puts[at : at + limits.FAN_OUT_REQUESTS_MAX]
@@ -204,7 +205,7 @@ class _Commit:
         return None
 
     def _note_answers(self, puts: list[PutRequest], answers: list[Answer]) -> CommitResult | Failure | None:
-        """As `prepare`, for these puts."""
+        """Note which puts may have stored an intent. Return None if all did, or else the result of this attempt."""
         refused: list[PutRequest] = []
         failure = None
         for put, answer in zip(puts, answers, strict=True):
@@ -225,7 +226,7 @@ class _Commit:
     async def decide(self, finished: tuple[int, ...]) -> CommitResult | Failure:
         """Write the primary. If that gets no answer, find out whether it was written."""
         if self._since_began() > limits.COMMIT_MS_MAX:
-            return _AGAIN  # An abort may have left a tombstone, and that could be collected by now.
+            return _AGAIN  # The tombstone of an abort could have been collected by now.
         table = self._coordinator.view.bucket_epochs
         if table.changed and any(table.is_retired(bucket) for bucket, _ in self.prepared):
             return _AGAIN
@@ -246,12 +247,12 @@ class _Commit:
         return answer
 
     def _mark_would_remain(self, sent_ms_ago: float) -> bool:
-        """Other nodes remove a mark when it is old, or when `conflicts` changes. To change back takes another ring."""
+        """True if a commit record would still exist. It is removed when old, or by a change of `conflicts` and back."""
         return sent_ms_ago < limits.COMMIT_MARK_KEPT_MS / 2 and self._coordinator.view.version < self._ring_version + 2
 
 
 def _stopwatch(coordinator: Coordinator) -> Callable[[], float]:
-    """Gives the time from now on by the faster clock: the monotonic one may stop while the machine is suspended."""
+    """Return a function that gives the elapsed time by the faster clock: the monotonic one may stop in a suspend."""
     clock = coordinator.ports.clock
     monotonic_ms, wall_ms = clock.monotonic_ms(), clock.wall_ms()
     return lambda: max(clock.monotonic_ms() - monotonic_ms, clock.wall_ms() - wall_ms)

@@ -1,15 +1,14 @@
-"""Keep members that have lost their disks together from serving half a transaction.
+"""Keeps members that have lost their disks together from serving half a transaction.
 
-A member that starts with an empty store, unless it founds or joins the cluster, is *emptied*, and notes that. It asks
-the other members for their traces, and whether they are emptied too. While the emptied members could have lost part of
-a transaction (`node.transactions.partial_transactions`), they abstain on the affected buckets. A member drops its note
-when it is filled and no bucket is affected, not even in the keys that it keeps for a rollback, or when it runs with
+A member that starts with an empty store is *emptied*, unless it founds or joins the cluster, and stores a note of that.
+It asks the other members for their traces, and whether they are emptied too. While the emptied members could have lost
+part of a transaction (`partial_transactions`), they abstain on the affected buckets. A member drops its note when it
+has bootstrapped and no bucket is affected, not even in keys kept for a rollback, or when it runs with
 `--accept-partial-transactions`.
 
-Two emptied replicas see each other's notes: each one's filling waits for the other, and each new connection voids the
-member's last answer. A fellow replica that has not answered counts as emptied. Any silent member may have any trace.
-
-Rejected: to drop the note if all sources of the filling were whole. The first emptied replica to finish looks whole.
+Two emptied replicas always see each other's notes: each one's bootstrap waits for the other, and a new connection voids
+a member's last answer. A fellow replica that has not answered counts as emptied, and any silent member may have any
+trace. Complete bootstrap sources prove nothing, because the first emptied replica to finish looks complete.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ ASK_INTERVAL_MS: Final = 2_000.0
 
 
 class EmptiedCheck:
-    """Of one node."""
+    """Decides on which buckets this node abstains after it has lost its disk, and when it stops."""
 
     def __init__(
         self,
@@ -58,19 +57,19 @@ class EmptiedCheck:
         self._note = storage.emptied
         self._traced = storage.registers.traced
         self._answers: dict[int, Traces | None] = {}
-        """Member → its last answer on its latest connection; None: it did not answer in time."""
+        """Member → its last answer on its current connection; None if it did not answer in time."""
         self._asking: dict[int, object] = {}
-        """Member → a token of the question that is under way."""
+        """Member → a token for the request in flight, by which a stale answer is recognised."""
         self._asked_ms = 0.0
         self._judged = False
-        """Does `_clear`, and what the note covers, follow from the present ring and answers?"""
+        """True while `_clear` and the note's buckets are up to date with the ring and the answers."""
         self._clear = False
         self._was_clear = False
-        """Then its own disk alone has lost nothing, even if a bucket's n is lowered before it is filled."""
+        """True once no bucket was affected. This disk alone has then lost nothing, even if a bucket's n is lowered."""
         self._lost = LostDisks()
-        """What it was last judged by."""
+        """The lost disks and traces on which the latest decision was based."""
         self._complete: LostDisks | None = None
-        """The first answers of all members since the last lost disk. Later traces are of whole transactions."""
+        """The first complete set of answers since the last lost disk. Later traces belong to whole transactions."""
         self._announced: LostDisks | None = None
         self._first_version = view.version
 
@@ -78,7 +77,7 @@ class EmptiedCheck:
         self._tick()
 
     def on_connected(self, member: int) -> None:
-        """`member` may have lost its disk since its last answer."""
+        """Discard the member's last answer, because it may have lost its disk since."""
         if self._note.version:
             self._answers.pop(member, None)
             self._asking.pop(member, None)
@@ -86,7 +85,7 @@ class EmptiedCheck:
             self._judged = False
 
     def look_again(self) -> None:
-        """The ring has changed, or a member can be asked now."""
+        """Decide again, because the ring has changed or another member has become reachable."""
         self._judged = False
         self._look()
 
@@ -103,13 +102,13 @@ class EmptiedCheck:
             log.debug("the disk has failed, which fences the node: it goes on abstaining (%s)", error)
 
     def _go_on(self) -> None:
-        """Raises `StorageError`."""
+        """Ask the members, update the note, and drop it when it is no longer needed. Raises `StorageError`."""
         view, note = self._view, self._note
         knows_ring = view.serves and view.version >= self._rings.chain.ring.version
         if self._rings.founded:
             self._drop()
             return
-        # Until one of these holds, it may be a founder, and a restart finds the store empty again.
+        # Until then the node may be a founder. It stores no note, and a restart finds the store empty again.
         if knows_ring or self._rings.chain.wiped or view.version > self._first_version:
             note.write(view.version if knows_ring and note.version == NOT_KNOWN else note.version)
         if not knows_ring:
@@ -125,16 +124,16 @@ class EmptiedCheck:
         is_filled = not self._bootstrap.partitions and not note.votes_forgotten()
         if self._judged and self._clear and is_filled:
             self._drop()
-        elif self._judged:  # Members that have yet to connect are no news while this one is being filled.
+        elif self._judged:  # During bootstrap, members that have yet to connect are not worth a notice.
             self._announce(self._lost if is_filled else self._lost._replace(silent=()))
 
     def _drop(self) -> None:
-        """Raises `StorageError`."""
+        """Delete the note, so that this node no longer abstains because of it. Raises `StorageError`."""
         self._note.write(0)
         self._announce(LostDisks())
 
     def _ask(self, connected: list[int]) -> None:
-        """Ask those that have no answer yet. While a bucket may be affected, ask all again from time to time."""
+        """Ask the members that have not answered yet. While a bucket may be affected, ask all of them periodically."""
         now_ms = self._ports.clock.monotonic_ms()
         again = self._judged and not self._clear and now_ms - self._asked_ms >= ASK_INTERVAL_MS
         for member in connected:
@@ -168,18 +167,18 @@ class EmptiedCheck:
             found.append(LostDisks(emptied | fellows, note.version, notes).exposure(view.metadata))
         names = [one.names for one in found]
         note.buckets = None if None in names else frozenset().union(*filter(None, names))
-        # A silent fellow may be emptied and, with the other silent members, also have the only trace.
+        # A silent fellow replica may be emptied too, and a silent member may have the only trace.
         unsure = bool(fellows) and may_have_lost_writes(view.metadata, [*emptied, *fellows])
         self._judged, self._clear = True, note.buckets == frozenset() and not unsure
         self._was_clear |= self._clear
         self._announced = None
         if found[0].buckets:
             self._keep_traces(notes)
-            if not silent and len(emptied) <= len(answers):  # A member has kept its disk, and may lose it later.
+            if not silent and len(emptied) <= len(answers):  # Copy its note: a member may yet lose its disk.
                 self._traced.note_all_before(min(max([one.all_before for one in notes]), note.version + 1))
 
     def _weighed(self, lost: LostDisks) -> LostDisks:
-        """`lost`, without what has happened since all members answered, and so cannot have lost anything."""
+        """Return `lost` without the traces and absences that arose after all members answered, which are harmless."""
         if self._was_clear and len(lost.emptied) == 1:
             return LostDisks()
         if self._complete is not None and lost.emptied.items() <= self._complete.emptied.items():
@@ -189,14 +188,14 @@ class EmptiedCheck:
         return lost
 
     def _fellows(self) -> set[int]:
-        """The members that vote on any register together with this one."""
+        """Return the members that share any register with this node."""
         view, me = self._view, self._ports.number
         kinds = {one.scheme: one for one in [view.bucket(DEFAULTS), *view.named().values()] if one.serialised}
         groups = {placement.write_replicas for bucket in kinds.values() for placement in bucket.placements}
         return {member for group in groups if me in group for member in group}
 
     def _keep_traces(self, notes: list[Traces]) -> None:
-        """The members that have reported them may be away after this node's next start."""
+        """Store other members' traces locally, because those members may be down after this node's next start."""
         for traces in notes:
             for bucket, trace in traces.buckets.items():
                 if self._note.covers(storage_key(0, bucket, b"")):

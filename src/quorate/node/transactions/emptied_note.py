@@ -1,7 +1,4 @@
-"""The note that this member has lost its disk, and the registers on which it therefore abstains.
-
-`node.transactions.emptied_check` stores the note, decides what it covers, and drops it.
-"""
+"""The stored note that this member has lost its disk. `emptied_check` decides what it covers, and drops it."""
 
 from __future__ import annotations
 
@@ -23,22 +20,22 @@ NOT_KNOWN: Final = COUNT_MAX
 
 
 class EmptiedNote:
-    """Of one node."""
+    """Records that this node has lost its disk, and on which registers it therefore abstains."""
 
     def __init__(self, engine: Engine, view: ClusterView) -> None:
-        """Raises `StorageError`."""
+        """Load the note, if there is one. Raises `StorageError`."""
         self._engine = engine
         self._view = view
         self.version = 0
-        """The disk was lost at this ring version or before; later bucket epochs have lost nothing. 0: no note."""
+        """The ring version by which the disk was lost; 0 if there is no note. Later bucket epochs have lost nothing."""
         self.buckets: frozenset[bytes] | None = None
-        """The names of the buckets that the note covers; None: all."""
+        """The names of the buckets that the note covers; None means all."""
         self.notice = ""
-        """For the operator, if transactions could be half-applied."""
+        """The message for the operator if transactions could be half-applied; otherwise empty."""
         self.affects_live_keys = False
         """False if the notice is only about keys that are kept for a rollback."""
         self.votes_forgotten: Callable[[], bool] = lambda: False
-        """Is the filling that precedes voting still to begin (`node.consensus.votes`)?"""
+        """Returns True while the node has forgotten votes and has not begun to bootstrap (`node.consensus.votes`)."""
         self._stored = 0
         stored = engine.get(Space.META, EMPTIED_KEY)
         if stored is not None:
@@ -46,18 +43,19 @@ class EmptiedNote:
             self.version = self._stored = NOT_KNOWN if document is None else msgspec.msgpack.decode(document, type=int)
 
     def begin(self) -> None:
-        """This node has started with an empty store and without its votes."""
+        """Note in memory that this node has started with an empty store, at a ring version that it does not know
+        yet."""
         self.version = NOT_KNOWN
 
     def covers(self, key: bytes) -> bool:
-        """Must this node abstain on the register under this storage key?"""
+        """True if the note makes this node abstain on the register with this storage key."""
         bucket = split_storage_key(key)[1]
         if not self.version or bucket_epoch_of(bucket) > self.version:
             return False
         return self.buckets is None or bucket_name(bucket) in self.buckets
 
     def bars_plan(self) -> bool:
-        """Would the next stage of the plan under way let other replicas serve registers that this note covers?"""
+        """True if the current plan's next stage would let other replicas serve registers that this note covers."""
         view, metadata = self._view, self._view.metadata
         plan = view.ring.transition
         if not self.version or self.buckets == frozenset() or plan is None or plan.stage != Stage.READ_OLD:
@@ -66,7 +64,7 @@ class EmptiedNote:
         return view.joint.moves or moves_any(before, metadata.buckets, table, self.buckets, self.version)
 
     def write(self, version: int) -> None:
-        """0 drops the note. Raises `StorageError`."""
+        """Store the note with this ring version, or delete it if `version` is 0. Raises `StorageError`."""
         self.version = version or self.version
         if version != self._stored:
             document = sealed(msgspec.msgpack.encode(version)) if version else None

@@ -1,11 +1,10 @@
-"""What the steps of a transaction (`node.transactions.protocol`) do to one register, and how an intent affects other
-requests.
+"""Applies the steps of a transaction (`protocol`) to one register, and decides how an intent affects other requests.
 
-An intent does not change the key's version. It holds the put, which becomes an event when it is applied. That cannot
-fail: the put was tried when the intent was stored, the value cannot change under an intent, and the put is applied with
-the time and the bucket's `ttl` of that trial.
+An intent holds a put, and does not change the key's version until it is applied. Applying cannot fail: the put was
+tried when the intent was stored, the value cannot change under an intent, and the put runs with the time and bucket TTL
+of that trial.
 
-A proposer may apply a step twice, so each one recognises its own effect.
+A proposer may apply a step twice, so every step is idempotent.
 """
 
 from __future__ import annotations
@@ -67,15 +66,15 @@ _Paging = tuple[PageSet | None, int]
 
 
 class Blocked(NamedTuple):
-    """A request has met an intent, and was not done."""
+    """The result of a request that found an intent on its key, and has not run."""
 
     intent: Intent
     before: GetResult | None
-    """The answer to a get as long as the transaction is open. None: the request has to wait for the verdict."""
+    """The reply to a get if the transaction is still open. None if the request must wait for the verdict."""
 
 
 def apply(value: RegisterValue, request: Request) -> Result | Blocked:
-    """`value.apply`, for a step or for a register with `pending` transactions."""
+    """Apply a transaction step, or an ordinary request to a register that may have an intent."""
     intent = (value.pending or _NOTHING).intent
     if not isinstance(request, PutRequest):
         return value.apply(request) if intent is None else _get_under(intent, value, request)
@@ -93,7 +92,7 @@ def apply(value: RegisterValue, request: Request) -> Result | Blocked:
 def restored(
     key: bytes, body: bytes, body_of: Callable[[KeyName], bytes | None], pages: PageSet | None = None
 ) -> bytes:
-    """A record of a backup, with its intent resolved. `body_of` gives other records of the same backup."""
+    """Return a backed-up record with its intent resolved. `body_of` reads other records of the same backup."""
     intent = (pending_in(body) or _NOTHING).intent
     if intent is None:
         return body
@@ -107,17 +106,16 @@ def restored(
 def if_committed(
     key: bytes, record: Record, intent: Intent, pages: PageSet | None, names: set[bytes] | None = None
 ) -> Record:
-    """What `record` holds if the transaction of its intent commits. `names`: of the only elements that must be
-    right."""
+    """Return `record` as it is if its intent commits. With `names`, only those elements need to be correct."""
     if names is not None and intent.write and is_long((write := _decode(intent.write)).changes):
         changes = tuple([one for one in write.changes if one.name in names or one.action == CLEAR])
         intent = replace(intent, write=_encode(replace(write, changes=changes)) if changes else b"")
-    actor = ACTOR_MAX - (intent.transaction & EPOCH_MASK)  # No member has it, and each restore chooses the same.
+    actor = ACTOR_MAX - (intent.transaction & EPOCH_MASK)  # No member has this actor, and every restore picks the same.
     return _committed(record, intent, key, lambda _: (actor, 0), (pages, PAGE_FANOUT)).record or record
 
 
 def _committed(record: Record, intent: Intent, key: bytes, next_event: NextEvent, paging: _Paging) -> RegisterValue:
-    """`record` after the put in `intent`."""
+    """Return the value of `record` after the put in `intent`."""
     value = _as_prepared(record, intent, key, next_event, paging)
     if intent.write:
         value.apply(_decode(intent.write))
@@ -130,7 +128,7 @@ def is_marked(pending: Pending | None, transaction: int) -> bool:
 
 def _get_under(intent: Intent, value: RegisterValue, request: GetRequest) -> Result | Blocked:
     if value.record is not None and has_expired(value.record, value.now_ms()):
-        return Blocked(intent, None)  # An expiry is a write.
+        return Blocked(intent, None)  # Deleting the expired value is a write, so it must wait.
     found = value.apply(request)
     return Blocked(intent, found) if intent.write and isinstance(found, GetResult) else found
 
@@ -158,7 +156,7 @@ def _prepare(value: RegisterValue, request: PutRequest, step: Step) -> Result:
             return REFUSED
         intent = pending.intent
     else:
-        # The time comes first: the key must not expire between the read and the trial.
+        # Fix the time first, so that the key cannot expire between the version check and the trial.
         intent = replace(intent, now_ms=value.now_ms(), ttl_ms=value.ttl_ms())
         value.delete_if_expired()
         if request.context is not None and request.context.clock != context_of(value.record).clock:
@@ -171,7 +169,7 @@ def _prepare(value: RegisterValue, request: PutRequest, step: Step) -> Result:
             return trial
         intent, outcomes = replace(intent, write=_encode(write)), trial.outcomes[:1]
     if value.record is None:
-        value.record = Record({}, [])  # It has the version of an absent key.
+        value.record = Record({}, [])  # An empty record holds the intent, and keeps the version of an absent key.
     _set(value, intent, pending.marks)
     return replace(DONE, outcomes=outcomes)
 
@@ -191,7 +189,7 @@ def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
     if not result.done:
         return REFUSED
     if value.dot is None:
-        value.advance()  # The proposer recognises its own proposal by the event.
+        value.advance()  # The proposer recognises its own proposal by its dot.
     _set(value, None, (*pending.marks, CommitRecord(step.transaction, step.keys)))
     return DONE
 
@@ -209,7 +207,7 @@ def _verdict(value: RegisterValue, request: PutRequest, step: Step) -> int:
         # While replicas collect a tombstone, it can vanish and return. A new one rules out the expected version.
         value.advance()
     elif expected != NO_VERSION and not descends(clock, expected):
-        value.advance()  # The expected version may be a guess of a proposal that is decided later.
+        value.advance()  # The expected version may come from a speculative read, and be decided later.
     return ABORTED
 
 
@@ -248,7 +246,7 @@ class _StoppedClock:
 def _as_prepared(
     record: Record | None, intent: Intent, key: bytes, next_event: NextEvent, paging: _Paging
 ) -> RegisterValue:
-    """`record` at the time of `intent`. With a later time, a write could outlive an expiry that followed the commit."""
+    """Return `record` with its clock stopped at the intent's time, so that the put cannot outlive a later expiry."""
 
     def event(before: Record | None) -> tuple[Actor, int]:
         return next_event(before)[0], max(intent.now_ms << LOGICAL_BITS, context_of(before).time + 1)

@@ -1,11 +1,11 @@
-"""Holds back the requests of a register at its proposer: those that wait for an intent, or for their turn.
+"""Holds back a register's requests at its proposer while they wait for an intent or for the key's lock.
 
-Without turns, the transactions nearest to a key would win every race. So one that has lost takes a *ticket*, and
-reserves its keys as it reads them. Other writers wait until it has written, or its lease ends. A lower ticket is older,
-and takes a turn away from a higher one, so transactions never wait in a cycle. An ordinary write ends a turn rather
-than miss its time limit.
+Without locks, the transactions nearest to a key would win every race. So one that has lost takes a *ticket*, and locks
+its keys as it reads them. Other writers wait until it has written, or its lease ends. A lower ticket is older, and
+takes the lock from a higher one, so transactions never deadlock. An ordinary write breaks a lock rather than miss its
+time limit.
 
-Turns live only in memory. Losing them costs an attempt, never correctness.
+Locks live only in memory. Losing them costs an attempt, never correctness.
 """
 
 from __future__ import annotations
@@ -45,21 +45,21 @@ class _Turn(NamedTuple):
     ticket: int
     waiting: list[WaitingRequest]
     since_ms: float
-    """Both pass on to each older ticket that takes the turn away."""
+    """When the key was first locked. An older ticket that takes the lock inherits this and `waiting`."""
 
 
 class LockTable:
-    """One for each node."""
+    """Decides which of a key's queued requests may run, and keeps the others until the lock or intent is gone."""
 
     def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator
         self._turns: dict[bytes, _Turn] = {}
         self.blocked: dict[bytes, list[WaitingRequest]] = {}
-        """Storage key → the requests whose `outcome` is `Blocked`. They run again when the intent is resolved."""
+        """Storage key → the requests that found an intent. They run again when the intent is resolved."""
         self.on_blocked: Callable[[bytes], None] = lambda key: None
 
     def admit(self, key: bytes, requests: list[WaitingRequest]) -> list[WaitingRequest]:
-        """The requests that the proposer is to run now, in their order. The others are answered or held."""
+        """Return the requests that the proposer may run now, in order. The others are answered or held back."""
         if len(requests) == 1 and key not in self._turns and _step_of(requests[0]) is None:
             return requests
         first: list[WaitingRequest] = []
@@ -73,19 +73,20 @@ class LockTable:
                     first.append(one)
                 elif self._has_turn(key, one, step, left):
                     others.append(one)
-        if first:  # Those that were blocked have had their turn. If they waited for another, they could starve.
+        if first:  # Requests that an intent blocked skip the lock: they have waited for it once, and could starve.
             first += [one for one in self.blocked.pop(key, ()) if not one.answered]
         for one in first + others:
             one.begun = True
         return first + others
 
     def block(self, key: bytes, one: WaitingRequest) -> None:
-        """The request has met an intent."""
+        """Hold back a request that found an intent, until the intent is resolved."""
         self._hold(one, self.blocked.setdefault(key, []))
         self.on_blocked(key)
 
     def patient_until_ms(self, write: WaitingRequest, since_ms: float) -> float:
-        """When a transaction that has held the key since `since_ms` must give way, to leave the write time of its own.
+        """Return when a transaction that has held the key since `since_ms` must give way, so that `write` meets its
+        limit.
 
         Even a write with a short time limit does not stop a transaction that has only just taken the key.
         """
@@ -99,7 +100,8 @@ class LockTable:
         return not one.answered
 
     def _has_turn(self, key: bytes, one: WaitingRequest, step: Step | None, left: deque[WaitingRequest]) -> bool:
-        """If the request ends a turn, those that have waited join `left`."""
+        """True if the key's lock lets the request run now. If it releases the lock, the waiting requests join
+        `left`."""
         turn = self._turns.get(key)
         is_own = turn is not None and step is not None and turn.ticket == step.ticket
         if step is None or step.action == RESERVE or (step.action == WRITE and not is_own):
@@ -122,7 +124,7 @@ class LockTable:
         return True
 
     def _begin_turn(self, key: bytes, turn: _Turn, step: Step) -> None:
-        """A lease beyond `INTENT_WAIT_MS_MAX` lasts only while the member that has sent the step is connected."""
+        """Lock the key. A lease beyond `INTENT_WAIT_MS_MAX` lasts only while the holder's node is connected."""
         scheduler, holder = self._coordinator.ports.scheduler, step.transaction
 
         def wait(left_ms: int, most_ms: int) -> None:
@@ -150,7 +152,7 @@ class LockTable:
         ports.scheduler.call_later(max(0.0, wait_ms), look)
 
     def _end_turn(self, key: bytes) -> list[WaitingRequest]:
-        """Those that have waited: plain writes first, then the lowest ticket."""
+        """Release the key's lock, and return the waiting requests: plain writes first, then by ascending ticket."""
         return sorted(self._turns.pop(key).waiting, key=_ticket_of)
 
     def _hold(self, one: WaitingRequest, waiting: list[WaitingRequest]) -> None:

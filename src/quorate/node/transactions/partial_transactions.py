@@ -34,14 +34,14 @@ BUCKETS_NAMED_MAX: Final = 100
 
 
 class Survey(NamedTuple):
-    """What the remaining members have answered."""
+    """The remaining members' answers about their transactions, collected before a plan gives up other members."""
 
     traces: Sequence[Traces] = ()
     unfilled: Sequence[int] = ()
-    """Members that may have lost writes themselves, and have not been filled again."""
+    """Members that may have lost writes themselves, and have not finished bootstrapping since."""
     silent: Sequence[int] = ()
     lost_disks: str = ""
-    """The `LostDisks.notice` that bars a plan: new replicas would vote with the incomplete copies."""
+    """If not empty, the `LostDisks.notice` that forbids any plan: new replicas would vote with incomplete copies."""
 
 
 class Exposure(NamedTuple):
@@ -49,13 +49,13 @@ class Exposure(NamedTuple):
 
     buckets: list[bytes]
     spreads: bool
-    """The missing part of a transaction may belong in a bucket that is not listed."""
+    """True if the missing part of a transaction may belong in a bucket that is not listed."""
     replaced: list[bytes]
     """Buckets that are affected only in the keys which they keep for a rollback."""
 
     @property
     def names(self) -> frozenset[bytes] | None:
-        """The buckets whose keys from before the loss are withheld; None: all with `conflicts=none`."""
+        """The buckets whose keys from before the loss are withheld; None means all with `conflicts=none`."""
         return None if self.spreads else frozenset([*self.buckets, *self.replaced])
 
 
@@ -65,13 +65,13 @@ class LostDisks(NamedTuple):
     emptied: Mapping[int, int] = {}
     """Member → the ring version by which it had lost its disk."""
     version: int = 0
-    """Later losses count only together with earlier ones."""
+    """The ring version of the loss to judge. Later losses count only together with this one or earlier ones."""
     notes: Sequence[Traces] = ()
     silent: Sequence[int] = ()
     """Members whose traces are missing from `notes`."""
 
     def exposure(self, metadata: ClusterMetadata) -> Exposure:
-        """A member has lost nothing of a bucket epoch that began later."""
+        """Find the buckets that may hold half a transaction. A bucket epoch that began after a loss is unaffected."""
         metadata = replace(metadata, buckets=metadata.read_table())
         traces_by_name = _traces_by_name(metadata, [UNKNOWN_TRACES] if self.silent else self.notes)
         found: set[bytes] = set()
@@ -80,7 +80,7 @@ class LostDisks(NamedTuple):
             emptied = [member for member, one in self.emptied.items() if one >= until]
             traces = traces_by_name
             if all(member.number in emptied for member in metadata.ring.members):
-                # Keys remain only if a member was filled before the last loss. It has then noted their traces.
+                # Keys survive only on a member that bootstrapped before the last loss, and it has noted their traces.
                 traces = _traces_by_name(metadata, [one for one in self.notes if one.all_before < COUNT_MAX])
             for name in _among(metadata, _lost_with(metadata, emptied), traces):
                 entry = metadata.bucket_epochs.entry(name)
@@ -92,7 +92,7 @@ class LostDisks(NamedTuple):
         return Exposure(sorted(found), spreads, sorted(replaced - found))
 
     def notice(self, metadata: ClusterMetadata) -> str:
-        """What is wrong, and the ways out. Empty if nothing is."""
+        """Return a message that names the affected buckets and the remedies; empty if no bucket is affected."""
         found = self.exposure(metadata)
         cause = f"because {_members(metadata, self.emptied)} started with empty disks"
         if self.silent:
@@ -118,7 +118,7 @@ def _members(metadata: ClusterMetadata, numbers: Collection[int]) -> str:
 
 
 def some_listed(names: Sequence[bytes]) -> str:
-    """The first of these buckets, in a message."""
+    """Format bucket names for a message, and abbreviate a long list."""
     more = len(names) - BUCKETS_NAMED_MAX
     return listed(names[:BUCKETS_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
 
@@ -126,8 +126,10 @@ def some_listed(names: Sequence[bytes]) -> str:
 def moves_any(
     before: BucketTable, after: BucketTable, table: BucketEpochs, names: Collection[bytes] | None, version: int
 ) -> bool:
-    """Does a `conflicts=none` bucket among `names` (None: all), with keys from up to the ring `version`, get other
-    replicas or another kind? Those would serve the keys that the emptied members withhold."""
+    """True if a `conflicts=none` bucket with keys from up to ring `version` gets other replicas or another kind.
+
+    The new replicas would serve keys that the emptied members withhold. `names` limits the buckets, unless it is None.
+    """
     for name in {DEFAULTS, *before.buckets, *after.buckets, *table.buckets} if names is None else names:
         old, new = before.properties(name), after.properties(name)
         moves = (old.conflicts, old.n, old.regions) != (new.conflicts, new.n, new.regions)
@@ -137,7 +139,7 @@ def moves_any(
 
 
 def may_have_lost_writes(metadata: ClusterMetadata, emptied: Collection[int]) -> bool:
-    """Could the lost disks of these members have had the only copies of a write to a `conflicts=none` bucket?"""
+    """True if these members' lost disks may have held the only copies of a write to a `conflicts=none` bucket."""
     metadata = replace(metadata, buckets=metadata.read_table())
     return any(metadata.buckets.properties(name).serialised for name in _lost_with(metadata, emptied))
 
@@ -148,7 +150,7 @@ def _lost_with(metadata: ClusterMetadata, members: Collection[int]) -> dict[byte
 
 
 def remedied(begun: ClusterMetadata, remedy: Remedy) -> ClusterMetadata:
-    """`begun`, without the keys of the buckets that `remedy` deletes. Raises `CallerError`."""
+    """Return the plan's first ring, changed to delete the buckets that `remedy` names. Raises `CallerError`."""
     names = remedy.bucket_names()
     if not names:
         return begun
@@ -165,7 +167,7 @@ def remedy_warnings(remedy: Remedy) -> list[str]:
 
 
 def refusal(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> list[str]:
-    """Why the plan that begins with `begun` must not begin, in one message. Empty if it may."""
+    """Return the reason to refuse the plan whose first ring is `begun`, as a list of one message or none."""
     if survey.lost_disks:
         return [survey.lost_disks]
     transition = begun.ring.transition
@@ -191,7 +193,7 @@ def refusal(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> list[str]
 
 
 def _affected(begun: ClusterMetadata, survey: Survey) -> list[bytes]:
-    """The affected buckets; `DEFAULTS` stands for any that have no properties of their own."""
+    """Return the buckets that the plan could leave with half a transaction. `DEFAULTS` stands for all unnamed ones."""
     transition, table = begun.ring.transition, begun.read_table()
     assert transition is not None, "a plan has begun"
     before = replace(begun, buckets=table)
@@ -200,7 +202,7 @@ def _affected(begun: ClusterMetadata, survey: Survey) -> list[bytes]:
 
 
 def _among(metadata: ClusterMetadata, exposed: Collection[bytes], traces: Mapping[bytes, int]) -> list[bytes]:
-    """Those of the buckets with `traces` that are affected if the buckets `exposed` may lack writes."""
+    """Return the buckets with `traces` that may hold half a transaction if the `exposed` buckets have lost writes."""
     table = metadata.buckets
     if not any(table.properties(name).serialised for name in exposed):
         return []

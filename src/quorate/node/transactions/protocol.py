@@ -1,13 +1,13 @@
-"""Transactions over several registers: what the data layer asks of a node, and the steps that nodes send each other.
+"""The commit protocol for transactions over several registers: its steps, and its interface to the data layer.
 
-1. `PREPARE` or `GUARD` puts an *intent* on every key but one, on condition that the key is still as it was read. An
-   intent names the transaction, its remaining key (the *primary*), and the version that the primary must have.
-2. `COMMIT` writes the primary on the same condition, and adds a *mark*. This one write decides the transaction.
-3. `APPLY` or `DISCARD` removes the intents. Then `FORGET` removes the mark.
+1. `PREPARE` or `GUARD` stores an *intent* in every key but one, if the key is still as it was read. An intent names the
+   transaction, its remaining key (the *primary*), and the version that the primary must have.
+2. `COMMIT` writes the primary on the same condition, and adds a *commit record*. This write decides the transaction.
+3. `APPLY` or `DISCARD` removes the intents. Then `FORGET` removes the commit record.
 
-So the primary always tells the verdict: with the mark, the transaction is committed. Without it, the transaction is
-open while the primary has the expected version, and aborted afterwards. Any node can `ABORT` it by giving the primary a
-new version. `node.transactions.intents` has the rules of each step, and docs/internals/transactions.md the reasons.
+So the primary always has the verdict. With the commit record, the transaction is committed. Without it, it is open
+while the primary has the expected version, and aborted afterwards. Any node can `ABORT` it by giving the primary a new
+version. `intents` implements each step, and docs/internals/transactions.md gives the reasons.
 """
 
 from __future__ import annotations
@@ -32,21 +32,21 @@ COMMIT: Final = 3
 CHECK: Final = 4
 """Ask the primary for the verdict. The put's context is the version that the commit expects."""
 ABORT: Final = 5
-"""The same, but abort the transaction if it is still open."""
+"""Ask the primary for the verdict, and abort the transaction if it is still open."""
 CONCLUDE: Final = 6
 """An `ABORT` by the transaction's own coordinator, whose `COMMIT` got no answer."""
 APPLY: Final = 7
 DISCARD: Final = 8
 FORGET: Final = 9
 RESERVE: Final = 10
-"""Wait for a turn at the key (`node.transactions.lock_table`), and read it. With `w=1`, a guess is enough."""
+"""Wait for the key's lock (`lock_table`), and read the key. With `w=1`, a speculative read is enough."""
 RELEASE: Final = 11
-"""Give up the turn."""
+"""Release the key's lock without writing."""
 WRITE: Final = 12
-"""An ordinary put that uses the turn."""
+"""An ordinary put by the holder of the key's lock, which releases the lock."""
 
 NO_VERSION: Final = {1: 1}
-"""No key has it: member 0 does not exist."""
+"""A version that no key has, because member 0 does not exist."""
 
 # Verdicts, as the only outcome of `CHECK`, `ABORT` and `CONCLUDE`.
 OPEN: Final = 0
@@ -55,12 +55,12 @@ ABORTED: Final = 2
 
 
 def is_ordinary(step: Step | None) -> bool:
-    """True if a put with this step is a write like any other."""
+    """True if a put with this step is an ordinary write, not a part of the commit protocol."""
     return step is None or step.action == WRITE
 
 
 def needs_lasting_marks(step: Step | None) -> bool:
-    """True if the step is impossible while `conflicts` is being changed, which removes all intents and marks."""
+    """True if the step is impossible while `conflicts` changes, which removes all intents and commit records."""
     return step is not None and step.action in (PREPARE, GUARD, COMMIT, CONCLUDE)
 
 
@@ -75,14 +75,14 @@ def needs_sync(step: Step | None) -> bool:
     if step.action == COMMIT:
         return bool(step.keys)
     if step.action == APPLY:
-        return not step.lease_ms  # With a lease, its sender sees to the sync before it removes the mark.
+        return not step.lease_ms  # With a lease, the sender syncs later, before it removes the commit record.
     return step.action in (PREPARE, GUARD, CHECK, ABORT, CONCLUDE)
 
 
 def primary_of(writes: Sequence[PutRequest]) -> PutRequest:
-    """Transactions on the same keys choose the same primary, so they meet at the intents and one of them goes on.
+    """Choose the primary. Transactions on the same keys choose the same one, so one of them always proceeds.
 
-    A write that adopts a tree cannot be an intent (`node.pages.adoption`).
+    A write that adopts a tree of pages comes first, because it cannot be an intent (`node.pages.adoption`).
     """
     conditional = [write for write in writes if write.condition]
     return min(
@@ -92,25 +92,25 @@ def primary_of(writes: Sequence[PutRequest]) -> PutRequest:
 
 class CommitRequest(NamedTuple):
     writes: Sequence[PutRequest]
-    """One for each key. At least one has the condition `IF_UNCHANGED`. Those without it replace whatever is there.
+    """One put for each written key. At least one has the condition `IF_UNCHANGED`; the others may be unconditional.
 
-    If one has a `delivery`, it is the primary, and its receipt shows the outcome for longer than the mark does.
+    A put with a `delivery` becomes the primary, and its completion record outlasts the commit record.
     """
     reads: Mapping[KeyName, Context]
-    """Other keys, which must still be as they were read."""
+    """The keys that were only read, with the versions that they must still have."""
     ticket: int = 0
-    """Of the turns that the transaction has reserved."""
+    """The ticket under which the transaction holds locks; 0 if it has none."""
     waited_ms: int = 0
-    """Since its first attempt. Other transactions are that much more patient with it."""
+    """Time since the first attempt. Other writers wait that much longer before they abort this transaction."""
 
 
 class CommitResult(NamedTuple):
     done: bool
-    """False: nothing was written, and another attempt may succeed."""
+    """True if the transaction committed. Otherwise nothing was written, and another attempt may succeed."""
     outcomes: Sequence[Outcomes] = ()
-    """Of the first change of each write but the primary's."""
+    """The outcome of the first change in each write, except the primary's."""
     refused: Sequence[KeyName] = ()
-    """The keys that had changed or were taken, as far as that is known."""
+    """The keys that are known to have changed, or to be held by another transaction."""
 
 
 class Watch(Protocol):
@@ -119,7 +119,7 @@ class Watch(Protocol):
     def wait(self, seen: Context, since_ms: int) -> None:
         """Wake once, when the key has a newer version than `seen`. The wake may be lost, or come without a change.
 
-        Watches with a `since_ms` wake one at a time, the lowest first. The next `wait` or `close` ends the turn.
+        Watches with a `since_ms` wake one at a time, oldest first. Calling `wait` or `close` lets the next one wake.
         """
         ...
 
@@ -127,52 +127,52 @@ class Watch(Protocol):
 
 
 class Transactions(Protocol):
-    """What a node offers beyond requests for single keys."""
+    """The node's operations that the data layer needs for transactions and blocking commands."""
 
     def commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
         """Write all keys or none, at one moment between the call and the reply."""
         ...
 
     def guess(self, key: KeyName) -> GetResult | None:
-        """This node's own copy, which may be outdated or undecided. None: use a get."""
+        """Read this node's own copy, which may be outdated or undecided. If it returns None, use a get."""
         ...
 
     def reserve(
         self, key: KeyName, ticket: int, lease_ms: int, may_guess: bool, reply: Callable[[GetResult | None], None]
     ) -> None:
-        """Read a key, and hold back other writers until this ticket writes it, or for `lease_ms`.
+        """Lock a key and read it. Other writers wait until this ticket writes the key, or for `lease_ms`.
 
-        The lowest ticket goes first. None: it has failed, and a plain get tells why.
+        The lowest ticket goes first. On a failure the reply is None, and a plain get shows the reason.
         """
         ...
 
     def release(self, keys: Sequence[KeyName], ticket: int) -> None:
-        """End these reservations early."""
+        """Release the ticket's locks on these keys before their leases end."""
         ...
 
     def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
-        """`request` with a delivery, so that repeats count as one write (`node.consensus.completions`), and what ends
-        them."""
+        """Label `request` so that its repeats count as one write. Call the returned function when they are over."""
         ...
 
     def inquiry(self, labelled: PutRequest) -> PutRequest:
-        """A put that is `done` if `labelled` was, and otherwise stops it. For another try, pass the last inquiry."""
+        """Return a put that is `done` if `labelled` ran, and otherwise stops it. To ask again, pass the last
+        inquiry."""
         ...
 
     def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
-        """The arguments for a put that takes nothing once its client has left, if it is a pop or GETDEL."""
+        """Wrap a pop or GETDEL and its reply callback, so that it takes nothing once its client has disconnected."""
         ...
 
     def bucket_epoch(self, bucket: bytes) -> int:
-        """It changes when the bucket is deleted or replaced."""
+        """Return the bucket's epoch, which changes when the bucket is deleted or replaced."""
         ...
 
     def receipts_last_ms(self) -> int:
-        """After this time, a receipt may have been collected with the tombstone that holds it."""
+        """Return how long a completion record surely lasts. Later it may be collected with its tombstone."""
         ...
 
     def builder(self) -> Builder | None:
-        """How to write a large collection in steps. None: this node makes no pages."""
+        """Return the builder that writes large collections in steps, or None if this node makes no pages."""
         ...
 
     def watch(self, key: KeyName, wake: Callable[[], None]) -> Watch: ...

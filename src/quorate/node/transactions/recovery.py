@@ -1,10 +1,10 @@
 """Finishes the transactions of coordinators that have died or are slow.
 
 - If requests wait for an intent, their proposer asks the primary. Reads never abort a transaction: while it is open,
-  they get the value from before. A write aborts it once its patience is over, or its coordinator is disconnected.
-- In the background, every replica does the same for intents that stay, and removes marks that stay.
+  they get the old value. A write aborts it after a timeout, or if its coordinator is disconnected.
+- In the background, every replica resolves old intents in the same way, and removes old commit records.
 
-Both are safe at any time, because the primary decides. Times only keep them from disturbing a healthy coordinator.
+Both are safe at any time, because the primary decides. The timeouts only avoid disturbing a healthy coordinator.
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ from quorate.node.transactions.steps import ask_primary, send_to_all
 
 LOOK_INTERVAL_MS: Final = 1_000
 _ASK_AFTER_MS: Final = 4
-"""A healthy coordinator usually resolves its intent before that."""
+"""Wait this long before asking the primary, because a healthy coordinator usually resolves its intent sooner."""
 _ASK_INTERVAL_MS_MAX: Final = 50
 
 
 class Recovery:
-    """One for each node."""
+    """Resolves the intents and removes the commit records that other coordinators have left in this node's keys."""
 
     def __init__(self, coordinator: Coordinator, backup_pause: BackupPause) -> None:
         self._coordinator = coordinator
@@ -51,19 +51,21 @@ class Recovery:
         self._open = coordinator.storage.registers.open
         self._unblocking: set[bytes] = set()
         self._seen_ms: dict[tuple[bytes, int], float] = {}
-        """(storage key, transaction) → when the background work first saw its intent or mark."""
+        """(storage key, transaction) → when the background check first saw its intent or commit record."""
         coordinator.lock_table.on_blocked = self._on_blocked
 
     def start(self) -> None:
         self._ports.scheduler.call_later(LOOK_INTERVAL_MS, lambda: run(self._look(), lambda _: self.start()))
 
     async def finish(self, key: bytes, pending: Pending) -> bool:
-        """Resolve the intent and remove the marks that a copy of `key` has. False: try again later."""
+        """Resolve the intent and remove the commit records in a copy of `key`. If this returns False, retry later."""
         return await self._backup_pause.outside(lambda: self._finish(key, pending))
 
     async def resolve_marked(self, key: bytes, marks: Sequence[CommitRecord]) -> bool:
-        """Resolve all intents of the transactions with these marks, also of those whose commit has lost. Afterwards no
-        node needs the primary `key`. False: try again later."""
+        """Resolve all intents that depend on these commit records of the primary `key`, whether they committed or not.
+
+        If this returns False, retry later.
+        """
 
         async def resolve() -> bool:
             for mark in marks:
@@ -75,7 +77,7 @@ class Recovery:
 
         return await self._backup_pause.outside(resolve)
 
-    # For requests that wait.
+    # --- intents that block requests ---
 
     def _on_blocked(self, key: bytes) -> None:
         if key not in self._unblocking:
@@ -107,18 +109,18 @@ class Recovery:
         blocked.pop(key, None)
 
     def _wait_ms(self, intent: Intent, write: WaitingRequest, since_ms: float) -> float:
-        """How long a write waits for an open transaction, which must not make it time out."""
+        """Return how long a write waits for an open transaction before it aborts it, so as not to time out itself."""
         step = write.request.step if isinstance(write.request, PutRequest) else None
         is_rival = step is not None and step.action == RESERVE
         if is_rival and intent.patience_ms > limits.ISOLATED_MS_MAX:
-            return intent.patience_ms  # It has tried for long. If a rival aborted it, both might never finish.
+            return intent.patience_ms  # If two long-running transactions aborted each other, neither might ever finish.
         wait_ms = min(intent.patience_ms, limits.INTENT_WAIT_MS_MAX)
         if is_rival:
             return wait_ms
         return min(wait_ms, self._coordinator.lock_table.patient_until_ms(write, since_ms) - since_ms)
 
     def _resolve_here(self, key: bytes, step: Step) -> Wait[Any]:
-        """In this node's queue, where the requests wait, even if another replica is the key's proposer by now."""
+        """Resolve an intent in this node's own queue, where the requests wait, even if the proposer has changed."""
         request, timeout_ms = PutRequest(*_name(key), step=step), self._ports.options.request_timeout_ms
         return Wait(lambda resume: self._coordinator.queues.do(key, request, 0, timeout_ms, resume))
 
@@ -129,10 +131,10 @@ class Recovery:
 
     async def _verdict(self, intent: Intent, action: int) -> int | None:
         if not self._coordinator.view.bucket(intent.primary[0]).serialised:
-            return ABORTED  # A bucket's committed transactions are finished before its `conflicts` changes.
+            return ABORTED  # Committed transactions are finished before a bucket leaves `conflicts=none`.
         return await ask_primary(self._coordinator, intent, action)
 
-    # In the background.
+    # --- the background check ---
 
     async def _look(self) -> None:
         now_ms, seen_ms = self._ports.clock.monotonic_ms(), self._seen_ms
@@ -149,7 +151,7 @@ class Recovery:
             chunk = due[at : at + limits.FAN_OUT_REQUESTS_MAX]
             finished = await together(_started(self.finish(key, overdue)) for key, _, overdue in chunk)
             for (key, pending, overdue), done in zip(chunk, finished, strict=True):
-                # This node's copy may be outdated, and then no write replaces it.
+                # If the local copy is outdated, no write replaces it, so remove the entry here.
                 if done and overdue == pending and self._open.get(key) is pending:
                     del self._open[key]
 
@@ -173,7 +175,7 @@ class Recovery:
         return done
 
     async def _remove_mark(self, key: bytes, mark: CommitRecord) -> bool:
-        """The mark in this node's copy may be a proposal that has lost, so the primary is asked first."""
+        """Apply a commit record's intents and remove it. The local copy may be undecided, so ask the primary first."""
         verdict = await self._verdict(Intent(mark.transaction, self._ports.number, _name(key), NO_VERSION), CHECK)
         if verdict != COMMITTED:
             return verdict is not None

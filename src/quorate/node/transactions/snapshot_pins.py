@@ -1,4 +1,4 @@
-"""A member's side of a snapshot (`node.transactions.snapshots`): it pauses transactions, pins its store, and reads the
+"""A member's side of a snapshot (`snapshots`): it pauses transactions, pins its store, and serves reads from the
 pin."""
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from quorate.node.transactions.snapshots import (
 )
 
 _REST_OWED_MS_MAX: Final = 400
-"""A member that owes less rest begins a pause, so exports that start together do not refuse each other."""
+"""A member still pauses while it owes this little rest, so that simultaneous exports do not refuse each other."""
 
 Question = SnapshotStep | SnapshotRead
 
@@ -46,16 +46,16 @@ class _Share:
         self.number = number
         self.bucket = bucket
         self.heard = heard
-        """Member → the frames that it had sent here when the pause began."""
+        """Member → how many frames this node had received from it when the pause began."""
         self.used_ms = used_ms
         self.paused = True
         self.had_room = False
-        """The disk has not been full all the time since the pause began."""
+        """True if the disk has had free space at any time since the pause began."""
         self.pin: Pin | None = None
 
 
 class SnapshotPins:
-    """One for each node."""
+    """Holds this member's pinned stores, and answers the steps and reads of snapshots."""
 
     def __init__(self, coordinator: Coordinator, pause: BackupPause) -> None:
         self._coordinator = coordinator
@@ -69,14 +69,14 @@ class SnapshotPins:
         dispatch.register(dict.fromkeys((SnapshotReply, SnapshotRows), dispatch.on_reply))
 
     def admits(self, stored: bytes) -> bool:
-        """May another snapshot of this stored bucket begin? Each member limits its pauses, whichever nodes ask."""
+        """True if another snapshot of this bucket may begin. Each member limits its own pauses, whichever node asks."""
         self._reckon()
         alike = sum([share.bucket == stored for share in self._shares.values()])
         has_room = len(self._shares) < SNAPSHOTS_MAX and alike < SNAPSHOTS_PER_BUCKET_MAX
         return has_room and self._rest_owed_ms <= _REST_OWED_MS_MAX
 
     def ask(self, members: list[int], question: Callable[[int, int], Question], timeout_ms: float) -> Wait[Answers]:
-        """Ask each member, which may be this one, `question(id, member)`."""
+        """Send `question(id, member)` to each member, which may include this one, and collect the answers."""
         peers, own = self._coordinator.peers, self._ports.number
 
         def start(resume: Callable[[Answers], None]) -> None:
@@ -120,7 +120,7 @@ class SnapshotPins:
         reply(SnapshotReply(question, Status.OK, self._pause.is_drained))
 
     def _reckon(self) -> None:
-        """Call before a pause begins or ends."""
+        """Update the rest that this member owes for its pauses. Call this before a pause begins or ends."""
         now_ms = self._ports.clock.monotonic_ms()
         rate = SNAPSHOT_REST_FACTOR if any(share.paused for share in self._shares.values()) else -1
         self._rest_owed_ms = max(0.0, self._rest_owed_ms + rate * (now_ms - self._reckoned_ms))
@@ -179,7 +179,7 @@ class SnapshotPins:
         return {member: self._ports.transport.exchanged(member)[1] for member in self._coordinator.view.other_numbers}
 
     def _has_held(self, share: _Share, paused: list[int]) -> bool:
-        """False if a transaction may have gone on: here, or at a member that has not paused."""
+        """False if a transaction may have run during the pause: it ended early, or an unpaused member sent a frame."""
         if not share.paused:
             return False
         return all(member in paused or frames == share.heard.get(member) for member, frames in self._heard().items())

@@ -1,10 +1,10 @@
-"""Reads one snapshot (`node.transactions.snapshots`) from the members' pins, by the ring of its moment.
+"""Reads one snapshot (`snapshots`) from the members' pinned stores, using the ring from when it was taken.
 
 All replicas of a key are asked, and a majority must answer. A member that fails once is not asked again.
 
-A commit that only a minority had accepted counts in some majorities, and not in others. So where the copies of a key
-with a mark differ, the first choice is kept: its value and the verdict on its intents must agree. The same
-holds for a key that is read in parts.
+A commit that only a minority had accepted appears in some majorities and not in others. So if the copies of a key with
+a commit record differ, the reader keeps the first copies that it got: the key's value and the verdict on its intents
+must agree. It does the same for a key that is read in parts.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _VERDICTS_MAX: Final = 10_000
 
 Spans = list[tuple[bytes, bytes]]
 Copies = dict[bytes, list[bytes]]
-"""Storage key → its body in each pin that has one."""
+"""Storage key → its encoded record from each pinned store that has one."""
 
 
 class _Lost(Exception):
@@ -70,17 +70,17 @@ class SnapshotReader:
         self._partitions = view.ring.partitions
         self._now_ms = now_ms
         self._abstains = {member: (set(one.abstains), set(one.abstains_elsewhere)) for member, one in pinned.items()}
-        """Of the members that still answer."""
+        """Each member that still answers → the partitions on which it abstains, in this bucket and in others."""
         self._window = 1
-        """How many partitions to ask for. It grows while they are small."""
+        """How many partitions the next read covers. It doubles while replies are not truncated."""
         self._disputed: Copies = {}
         self._disputed_bytes = 0
         self._verdicts: dict[int, bool] = {}
         self._in_parts: tuple[bytes, bytes, list[bytes]] | None = None
-        """The name, the storage key and the copies of the last key that was read alone."""
+        """The name, storage key and copies of the last key that `entry` read, so that all its parts agree."""
 
     def uncovered(self) -> Failure | None:
-        """The failure if some partition has no majority of pins."""
+        """Return a failure if some partition lacks a majority of pinned replicas; otherwise None."""
         try:
             for partition in range(self._partitions):
                 self._voters(partition, self._stored)
@@ -161,7 +161,7 @@ class SnapshotReader:
         return key, copies.get(key, [])
 
     async def _copies(self, spans: Spans) -> tuple[Copies, bytes]:
-        """The records in these spans, each within one partition. Also the last key, unless they are complete."""
+        """Read these ranges, each within one partition. Also return the last key read if a reply was truncated."""
         voters = [partial(self._voters, *split_storage_key(start)[:2]) for start, _ in spans]
         asked: dict[int, Spans] = {}
         for span, members in zip(spans, voters, strict=True):
@@ -179,7 +179,7 @@ class SnapshotReader:
             for key, body in rows:
                 copies.setdefault(key, []).append(body)
         for members in voters:
-            members()  # A majority must be left.
+            members()  # Raises if failed members have left a partition without a majority.
         self._keep_disputed(copies)
         within = [key for key in self._disputed if any(start <= key < end for start, end in spans)]
         return copies | {key: self._disputed[key] for key in within if not last or key <= last}, last
@@ -207,7 +207,7 @@ class SnapshotReader:
         return self._views.get(bucket_name(stored)) or self._views[DEFAULTS]
 
     def _voters(self, partition: int, stored: bytes) -> list[int]:
-        """The replicas whose pins count. Raises `_Lost` if they are no majority."""
+        """Return the replicas whose pinned copies of a partition count. Raises `_Lost` if they are not a majority."""
         placement, which = self._view_of(stored).placements[partition], int(stored != self._stored)
         found = [
             one

@@ -1,10 +1,10 @@
-"""Opens the snapshots (`node.transactions.snapshots`) that this node's clients ask for.
+"""Opens the snapshots (`snapshots`) that this node's clients ask for.
 
-The members pin their stores at different moments. No step of a transaction may begin between the first and the last, so
-they all pause before any pins, and all pin before any resumes. A member that does not answer must be silent towards all
-others meanwhile.
+The members pin their stores at different moments, and no step of a transaction may begin between the first and the
+last. So they all pause before any pins, and all pin before any resumes. A member that does not answer must send nothing
+to any other member during the pause.
 
-Rejected: markers on every connection instead of a pause (Chandy and Lamport). The transport may lose or reorder them.
+Markers on every connection (Chandy and Lamport) would avoid the pause, but the transport may lose or reorder them.
 """
 
 from __future__ import annotations
@@ -119,7 +119,8 @@ class SnapshotService:
             frozen = await self._step(paused, number, FREEZE)
             if missing := [member for member in paused if member not in frozen]:
                 return failure("unavailable", _NOT_PAUSED, missing)
-        now_ms = self._ports.clock.wall_ms()  # By a later time, a key could expire whose lifetime was extended.
+        # Take the time now: at a later one, a key whose TTL is extended next could seem expired.
+        now_ms = self._ports.clock.wall_ms()
         pinned = await self._step(paused, number, PIN, stored)
         resumed = await self._step(members, number, RESUME, paused=paused)
         if not all(member in resumed and resumed[member].done for member in paused):

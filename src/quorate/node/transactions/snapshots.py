@@ -15,17 +15,17 @@ from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
 
 SNAPSHOTS_MAX: Final = 32
-"""Of one member. Each keeps the memory tables and files of its moment."""
+"""Maximum open snapshots on one member. Each keeps the storage engine from freeing memory tables and files."""
 SNAPSHOTS_PER_BUCKET_MAX: Final = 16
-"""The readers of one bucket leave room for those of others."""
+"""Maximum open snapshots of one bucket, so that its readers leave room for those of other buckets."""
 SNAPSHOT_LEASE_MS: Final = 60_000
 """A snapshot ends if it is not read for this long."""
 SNAPSHOT_PAUSE_MS_MAX: Final = 4_000
 SNAPSHOT_REST_FACTOR: Final = 4
-"""Any reader can cause a pause. So a member lets this many times its length pass before it begins the next."""
+"""After a pause, a member waits this many times its length before the next, because any reader can cause one."""
 SNAPSHOT_ROWS_MAX: Final = 512
 SNAPSHOT_BYTES_MAX: Final = MIB
-"""A member's reply ends with the row that reaches either limit."""
+"""A reply to `SnapshotRead` ends with the row that reaches this size, or `SNAPSHOT_ROWS_MAX`."""
 
 # The stages of a `node.transactions.messages.SnapshotStep`.
 DRAIN: Final = 1
@@ -34,16 +34,16 @@ FREEZE: Final = 2
 """Refuse the steps of transactions. Only needed if some commit has outlasted the drain."""
 PIN: Final = 3
 RESUME: Final = 4
-"""End the pause, and report whether it has held."""
+"""End the pause, and report whether any transaction may have run during it."""
 RENEW: Final = 5
 CLOSE: Final = 6
 
 Place = tuple[int, bytes]
-"""(partition, the key at which to go on)"""
+"""A position in a snapshot: the partition, and the key at which to continue."""
 
 
 class Entry(NamedTuple):
-    """What a key held."""
+    """One key of a snapshot, with its value and its pages."""
 
     partition: int
     key: bytes
@@ -52,10 +52,10 @@ class Entry(NamedTuple):
 
 
 class Snapshot(Protocol):
-    """After a failure it is of no further use."""
+    """Reads one open snapshot. It is unusable after any failure."""
 
     async def entries(self, start: Place) -> tuple[list[Entry], Place | None] | Failure:
-        """The next live keys, perhaps none, and where to go on. None: these were the last."""
+        """Return the next live keys, perhaps none, and the position to continue at; None after the last key."""
         ...
 
     async def entry(self, key: bytes) -> Entry | Failure: ...
@@ -66,14 +66,14 @@ class Snapshot(Protocol):
 
 
 class Snapshots(Protocol):
-    """Only the node that has opened a snapshot knows its id."""
+    """Opens and finds snapshots. An id is valid only on the node that opened the snapshot."""
 
     async def open(self, bucket: bytes) -> int | Failure:
-        """The id of a new snapshot. 0: the bucket's kind has none."""
+        """Open a snapshot and return its id, or 0 if the bucket is always writable and so has no snapshots."""
         ...
 
     def find(self, bucket: bytes, number: int) -> Snapshot | None:
-        """Also renews its lease."""
+        """Return an open snapshot and renew its lease, or None if it has ended."""
         ...
 
     def close(self, bucket: bytes, number: int) -> None: ...

@@ -1,7 +1,7 @@
 """Gives a transaction this node's own copy of a key, without asking other replicas.
 
-Such a *guess* may be outdated, or a proposal that is never decided. That is safe, because a commit succeeds only if
-every key has the version that the transaction has seen, and a version belongs to one value.
+Such a *speculative read* may return an outdated value, or a proposal that is never decided. That is safe, because a
+commit succeeds only if every key has the version that the transaction has seen, and a version names one value.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from quorate.node.store import got
 
 
 def guess(coordinator: Coordinator, name: KeyName) -> GetResult | None:
-    """`name` has the stored bucket. None: the copy is large or probably not current, or this node has none."""
+    """Read the local copy of `name`, whose bucket includes its epoch. None if it is large, unusable or probably
+    stale."""
     view, registers = coordinator.view, coordinator.storage.registers
     bucket = view.bucket(name[0])
     partition, placement = coordinator.place(bucket, *name)

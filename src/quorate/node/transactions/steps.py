@@ -1,4 +1,4 @@
-"""Sends the steps of transactions. Each is a put, so it takes the same way to the key's proposer as any write."""
+"""Sends the steps of transactions. Each step is a put, so it reaches the key's proposer like any other write."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ def send(coordinator: Coordinator, request: PutRequest) -> Wait[Answer]:
 
 
 async def send_some(coordinator: Coordinator, requests: Sequence[PutRequest], insists: bool) -> list[Answer]:
-    """`insists`: repeat those that a busy node has refused. To begin a large transaction again would cost more."""
+    """Send the requests together. With `insists`, retry those shed by a busy node instead of failing the
+    transaction."""
     if len(requests) == 1:
         answers = [await send(coordinator, requests[0])]
     else:
@@ -41,7 +42,8 @@ async def send_some(coordinator: Coordinator, requests: Sequence[PutRequest], in
 
 
 async def send_to_all(coordinator: Coordinator, keys: Sequence[KeyName], step: Step, timeout_ms: int = 0) -> bool:
-    """True if every key has taken the step. A key whose bucket has become always writable has no intent left."""
+    """Send a step to each key, and return True if all took it. Always-writable keys have no intents, and are
+    skipped."""
     keys = [key for key in keys if coordinator.view.bucket(key[0]).serialised]
     all_done = True
     for at in range(0, len(keys), FAN_OUT_REQUESTS_MAX):
@@ -52,7 +54,7 @@ async def send_to_all(coordinator: Coordinator, keys: Sequence[KeyName], step: S
 
 
 async def ask_primary(coordinator: Coordinator, intent: Intent, action: int) -> int | None:
-    """The verdict on the transaction of `intent`. None: the primary did not answer."""
+    """Return the verdict on the transaction of `intent`, or None if its primary did not answer."""
     request = PutRequest(*intent.primary, context=Context(intent.version), step=Step(action, intent.transaction))
     answer = await send(coordinator, request)
     return None if isinstance(answer, Failure) else _VERDICTS.get(answer.outcomes)  # type: ignore[arg-type]

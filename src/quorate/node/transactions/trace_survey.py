@@ -30,7 +30,7 @@ def ask_for_traces(peers: Peers, members: list[int], done: Callable[[Replies], N
 
 
 class TraceSurvey:
-    """Both sides of it, for one node."""
+    """Asks the members which buckets have had transactions, and answers the same question for this node."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class TraceSurvey:
         self._bootstrap = bootstrap
 
     def take(self, lost: Collection[int], remedy: Remedy, done: Callable[[Survey], None]) -> None:
-        """Ask all members but those `lost`, unless their answers cannot matter."""
+        """Survey all members except the `lost` ones. No message is sent if the answers cannot matter."""
         view = self._view
         if remedy.accept_partial_transactions or not view.has_registers:
             done(Survey())
@@ -69,7 +69,7 @@ class TraceSurvey:
         ask_for_traces(self._peers, asked, on_answers)
 
     def lost_disks(self, done: Callable[[LostDisks], None]) -> None:
-        """Ask only the members that lack writes, so that a healthy cluster needs no message."""
+        """Find the members that have lost their disks. Only those that report missing writes are asked."""
         view = self._view
         if not view.has_registers:
             done(LostDisks())
@@ -93,7 +93,7 @@ class TraceSurvey:
         self._ports.transport.send(member, self._reply(message.id))
 
     def _reply(self, id: int) -> TracesReply:
-        # A first filling proves nothing: a node that has forgotten its votes is filled again before it votes.
+        # Abstaining counts too: a node that has forgotten its votes must bootstrap a second time.
         unfilled = bool(self._bootstrap.partitions) or self._registers.abstains(storage_key(0, DEFAULTS, b""))
         traces = replace(self._registers.traced.traces(), emptied=self._emptied.version)
         return TracesReply(id, traces, unfilled or bool(self._emptied.notice))

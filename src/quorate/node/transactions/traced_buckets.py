@@ -21,14 +21,15 @@ TRACES_KEY: Final = b"traced buckets"
 
 
 class TracedBuckets:
-    """Stores one node's notes."""
+    """Stores the set of buckets in which this node has written a trace of a transaction."""
 
     def __init__(self, engine: Engine, commits: CommitQueue, view: ClusterView) -> None:
-        """Raises `StorageError`."""
+        """Load the stored notes. Raises `StorageError`."""
         self._commits = commits
         self._view = view
         stored = engine.get(Space.META, TRACES_KEY)
-        found = Traces() if stored is None else Traces({}, view.version + 1)  # If it is damaged.
+        # Damaged notes make every bucket count as traced.
+        found = Traces() if stored is None else Traces({}, view.version + 1)
         if stored is not None and (document := opened(stored)) is not None:
             found = msgspec.msgpack.decode(document, type=Traces)
         self._buckets, self._all_before = found.buckets, found.all_before
@@ -39,7 +40,7 @@ class TracedBuckets:
         return Traces({one: trace for one, trace in self._buckets.items() if not is_dropped(one)}, self._all_before)
 
     def may_have(self, bucket: bytes) -> bool:
-        """May this stored bucket have had transactions, if it has `conflicts=none`?"""
+        """True if this bucket (a name with its epoch) may have had multi-key transactions."""
         noted = bucket in self._buckets or bucket_epoch_of(bucket) < self._all_before
         return noted and not self._view.bucket_epochs.is_dropped(bucket)
 
@@ -47,7 +48,7 @@ class TracedBuckets:
         return bool(self.traces().buckets or self._all_before)
 
     def note(self, key: bytes, trace: int) -> None:
-        """A record with this trace is stored under `key`."""
+        """Note the bucket of `key`, whose record is being stored with this trace."""
         bucket = key[3 : 3 + key[2]]
         known = self._buckets.get(bucket, 0)
         if trace & ~known and bucket_epoch_of(bucket) >= self._all_before:
@@ -55,7 +56,7 @@ class TracedBuckets:
             self._save()
 
     def note_all_before(self, id: int) -> None:
-        """Every bucket epoch with a lower id may have any trace."""
+        """Note that every bucket whose epoch is below `id` may have any trace."""
         if id > self._all_before:
             self._all_before = id
             self._save()

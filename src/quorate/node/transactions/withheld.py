@@ -1,8 +1,8 @@
 """The registers that a node withholds once the operator has given it up, by `force` or with `--stopped`.
 
-They may hold transactions that the cluster has lost. Handed over key by key, they could apply half of one: other lost
-nodes have the remaining keys, or the cluster has overwritten these. So the node neither shows nor removes any register
-of a bucket that may have had transactions, unless it runs with `--accept-partial-transactions`.
+They may hold transactions that the cluster has lost. Handing them over key by key could apply half of one, if other
+lost nodes have the remaining keys or the cluster has overwritten them. So the node neither serves nor removes any
+register of a bucket that may have had transactions, unless it runs with `--accept-partial-transactions`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from quorate.node.transactions.traced_buckets import TracedBuckets
 
 
 class Withheld:
-    """Of one node."""
+    """Decides which records this node withholds because the operator has given it up."""
 
     def __init__(self, ports: Ports, view: ClusterView, traced: TracedBuckets) -> None:
         self._ports = ports
@@ -24,9 +24,9 @@ class Withheld:
         self._traced = traced
         self._leaves_in_order = False
         self.given_up = False
-        """False in a healthy node: that is all that the hot path looks at."""
+        """True if the operator has given this node up. Hot paths check only this flag."""
         self.buckets: set[bytes] = set()
-        """The first names of those in which a node that has left has found records to withhold."""
+        """The buckets in which this node, after leaving, has found records to withhold. Their number is bounded."""
         self.on_ring()
 
     def on_ring(self) -> None:
@@ -35,20 +35,20 @@ class Withheld:
             plan, given_up = ring.transition, me in ring.stopped
             self._leaves_in_order = plan is not None and plan.stage == Stage.READ_NEW and me in plan.leaving
             self._leaves_in_order &= not given_up
-        else:  # A region that leaves in good order owes its last writes too.
+        else:  # The ring also lists a region that left normally as owing writes, but it was not given up.
             owes = any(gone.number == me and gone.owes_since_ms > LONG_AGO_MS for gone in ring.departed)
             given_up = owes and not self._leaves_in_order
         self.given_up = given_up and not self._ports.options.accept_partial_transactions
 
     def holds(self, key: bytes) -> bool:
-        """Is the record or hint under this storage key withheld?"""
+        """True if the record or hint with this storage key is withheld."""
         if not self.given_up:
             return False
         bucket = split_storage_key(key)[1]
         return self._view.bucket(bucket).serialised and self._traced.may_have(bucket)
 
     def note(self, key: bytes) -> None:
-        """A withheld record stays under this storage key."""
+        """Note the bucket of a withheld record, so that the operator can be told about it."""
         if not self._view.is_member and len(self.buckets) < BUCKETS_NAMED_MAX:
             self.buckets.add(bucket_name(split_storage_key(key)[1]))
 
