@@ -1,5 +1,4 @@
-"""Reads a change feed (`node.indexes.feed_protocol`): the keys that have changed since a cursor, with their present
-states."""
+"""Reads a change feed: the keys that have changed since a cursor, each with its current value."""
 
 from __future__ import annotations
 
@@ -25,7 +24,7 @@ from quorate.node.store import Store
 
 REPLACED: Final = f"the bucket was deleted or replaced, or the cursor is from another feed. {START_AGAIN}"
 _FIRST_READS: Final = 8
-"""Keys that are read together before their sizes are known."""
+"""The number of keys that are read together before their sizes are known."""
 
 Event = Literal["set", "del", "expired"]
 
@@ -33,13 +32,13 @@ Event = Literal["set", "del", "expired"]
 class KeyChange(NamedTuple):
     key: bytes
     event: Event
-    """`set`: the key holds a value, of any type."""
+    """The event is `set` if the key holds a value of any type."""
     result: GetResult
-    """It has only the context if the collection is too large for one reply."""
+    """The key's current value. For a collection that is too large for one reply, it has only the context."""
 
     @property
     def state(self) -> object:
-        """Equal for two deliveries of the same state of a key."""
+        """A value that is equal for two deliveries of the same version of a key."""
         context, expiries = self.result.context, [sibling.expiry_ms for sibling in self.result.siblings]
         return self.event == "set", context.time, *sorted(context.clock.items()), *expiries
 
@@ -48,7 +47,7 @@ class ChangesPage(NamedTuple):
     changes: list[KeyChange]
     cursor: str
     more: bool
-    """False: the reader has caught up."""
+    """False if the reader has caught up."""
 
 
 async def changes(
@@ -84,7 +83,8 @@ def _identity(node: Store, bucket: bytes) -> tuple[int, int]:
 
 
 def _keys_in(lists: dict[int, FeedList], limit: int) -> list[tuple[bytes, bool]]:
-    """The first keys, and whether each has expired. The lists take turns, so that each of them advances."""
+    """The first keys to read, each with True if it has expired. The lists are interleaved, so that all of them
+    advance."""
     ranked = [(rank, entry) for listed in lists.values() for rank, entry in enumerate(listed.entries)]
     expired: dict[bytes, bool] = {}
     for _, entry in sorted(ranked, key=lambda pair: (pair[0], pair[1].time_ms)):
@@ -93,7 +93,7 @@ def _keys_in(lists: dict[int, FeedList], limit: int) -> list[tuple[bytes, bool]]
 
 
 async def _read(session: Session, bucket: bytes, keys: list[tuple[bytes, bool]], values: bool) -> list[KeyChange]:
-    """The states of the first keys, until they fill a page."""
+    """Read the keys in order, and stop when their values fill a page."""
     found: list[KeyChange] = []
     size_bytes, largest_bytes, count = 0, 1, _FIRST_READS
     while batch := keys[len(found) : len(found) + count]:
@@ -113,4 +113,5 @@ async def _whole(session: Session, bucket: bytes, key: bytes, result: GetResult)
     try:
         return await paged_reads.as_typed_value(session, (bucket, key), result)
     except CallerError:
-        return GetResult(result.context, [])  # A refusal would stop the feed at this key for ever.
+        # The value is too large. An error would stop the feed at this key for ever.
+        return GetResult(result.context, [])

@@ -116,7 +116,7 @@ async def hits(
     """Up to `limit` keys in a span, with their values. Any number of entries may be outdated, so the time is limited
     too. `slot`: see `EntriesRequest`."""
     require(session.account, Need.READ, bucket)
-    clock, generation = session.database.clock, node.bucket_epoch(bucket)
+    clock, epoch = session.database.clock, node.bucket_epoch(bucket)
     ends_ms = clock.monotonic_ms() + LIST_PAGE_MS
     page = _Page(session, bucket, index, min(limit, LIST_PAGE_KEYS_MAX))
     rest: Span | None = span
@@ -134,7 +134,7 @@ async def hits(
             await session.pause()
     finally:
         session.hold(-page.size_bytes)
-    if generation != node.bucket_epoch(bucket):
+    if epoch != node.bucket_epoch(bucket):
         raise Failed(Failure("unavailable", "the bucket was deleted or replaced during the query"))
     return Hits(page.keys, page.results, rest)
 

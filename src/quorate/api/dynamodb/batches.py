@@ -1,6 +1,7 @@
-"""BatchGetItem and BatchWriteItem. The whole batch is checked first. Items that then fail are unprocessed.
+"""BatchGetItem and BatchWriteItem. The whole batch is validated first, and items that fail later are returned as
+unprocessed.
 
-If a write may have been done, the batch fails with a 500 instead. Its client then repeats it as a retry.
+If the outcome of a write is unknown, the whole batch gets a 500 instead, so that the client sends it again as a retry.
 """
 
 from __future__ import annotations
@@ -52,14 +53,14 @@ _PROJECTIONS: Final = ("ProjectionExpression", "AttributesToGet")
 
 class _Get(NamedTuple):
     label: str
-    """The table, as the request names it."""
+    """The table's name or ARN, as the request spells it."""
     table: Table
     key: Item
     clauses: Clauses
 
 
 def _table_name(label: str, quoted: Callable[[], str]) -> str:
-    """`quoted` gives the request's `RequestItems` for the error."""
+    """Validate a key of `RequestItems`, and return the table's name. `quoted` renders `RequestItems` for the error."""
     try:
         name: str = checked_request(_NAMED, {"TableName": label})["TableName"]
     except TableError:
@@ -75,7 +76,7 @@ def _bad_map(quoted: str, part: str, *rules: str) -> TableError:
 async def _try_each(
     call: Call, parts: Sequence[T], run: Callable[[Session, T], sessions.Operation[R]]
 ) -> list[R | Exception]:
-    """The result or the failure of each part. Raises if all have failed, or if an outcome is unknown."""
+    """Run all parts, and return the result or error of each. Raises if all have failed, or if an outcome is unknown."""
 
     async def attempt(part: T) -> R | Exception:
         session = call.session.fork()
@@ -110,13 +111,13 @@ async def batch_get_item(call: Call, request: Document) -> Document:
 
 
 class _BatchReply:
-    """Reads items until the reply is full."""
+    """Reads the items of a BatchGetItem until its reply reaches the size limit."""
 
     def __init__(self) -> None:
         self._size = self._json_bytes = 0
 
     async def read(self, session: Session, get: _Get) -> Read | None:
-        """None: the item does not fit."""
+        """Read one item. Returns None if the reply has no room for it."""
         if self._is_full():
             return None
         read = await read_item(session, await session.get(get.table.key_of(get.key)), get.clauses)
@@ -167,7 +168,8 @@ async def batch_write_item(call: Call, request: Document) -> Document:
     checked = [await _checked_entry(call, _table_name(label, quoted), entry) for label, entry in entries]
     if len({write.key for write in checked}) < len(checked):
         raise invalid(_DUPLICATES)
-    require_writable(call.session.store, [write.key for write in checked])  # No retry would process such an item.
+    # Unprocessed items are retried, which a read-only table would refuse for ever.
+    require_writable(call.session.store, [write.key for write in checked])
     meter = Meter(request)
     results = await _try_each(
         call, checked, lambda session, one: writes.write_one(session, call.catalog, one, meter.is_wanted)
@@ -189,7 +191,7 @@ async def batch_write_item(call: Call, request: Document) -> Document:
 async def _checked_entry(call: Call, name: str, entry: Document) -> writes.Write:
     if len(entry) != 1:
         raise invalid(SEVERAL_TYPES)
-    await call.session.pause()  # Checking a large item takes a while.
+    await call.session.pause()  # Validating a large item is slow, so let other requests run.
     ((member, request),) = entry.items()
     try:
         kind = writes.PUT if member == "PutRequest" else writes.DELETE_ITEM

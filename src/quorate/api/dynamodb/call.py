@@ -1,4 +1,4 @@
-"""What an operation gets, and how it is declared."""
+"""The context that every operation receives, the declaration of an operation, and common shapes of parameters."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from quorate.data.tables.table import Table
 Document = dict[str, Any]
 
 NO_BODY: Final[Document] = {}
-"""An operation that returns this very object has a reply without a body."""
+"""An operation returns this object to send a reply without a body."""
 ACCOUNT: Final = "000000000000"
 TEXT: Final = Shape(str)
 FLAG: Final = Shape(bool)
@@ -25,19 +25,19 @@ POSITIVE: Final = Shape(int, 1)
 NAME: Final = Shape(str, 3, 255, is_name=True)
 TABLE_NAME: Final = Shape(str, 3, 255, is_name=True, may_be_arn=True)
 ITEM_TABLE_NAME: Final = replace(TABLE_NAME, name_check="first")
-"""In a request for items, except for updates and transactions."""
+"""The table name in requests for items. Except in updates and transactions, DynamoDB reports only its first error."""
 ATTRIBUTES: Final = Shape(dict)
-"""An item, a key or a value. `data.tables.values` checks it."""
+"""An item, a key or a value. `data.tables.values` validates its content."""
 
 
 class Call(NamedTuple):
     session: Session
     catalog: Catalog
     region: str = "us-east-1"
-    """The one that the client has signed for. It only appears in ARNs."""
+    """The region in the request's signature. It is used only in ARNs."""
     host: str = "localhost"
     attempt: Attempt | None = None
-    """Of a write whose client sends an id."""
+    """Identifies a write across its retries. It is None for reads, and if the client sends no invocation id."""
 
     def readable(self, name: str) -> Coroutine[Any, Any, Table]:
         return self.catalog.table(self.session, name, Need.READ)
@@ -54,4 +54,4 @@ class Operation(NamedTuple):
     shape: Shape
     is_audited: bool = False
     has_older_wording: bool = False
-    """See `TableError.older_wording`."""
+    """True if the operation reports errors in `TableError.older_wording`."""

@@ -20,13 +20,14 @@ _WRITE_UNIT_BYTES: Final = KIB
 
 
 class Meter:
-    """Adds up the units of one request. A transaction names its `kind`, and costs twice as much."""
+    """Adds up the capacity units of one request. Transactions pass `kind` ("Read" or "Write"), and cost twice as
+    much."""
 
     def __init__(self, request: Document, kind: str = "") -> None:
         self._detail = request.get("ReturnConsumedCapacity", "NONE")
         self._kind = kind
         self._units: dict[str, dict[tuple[str, str], float]] = {}
-        """Table → (kind of index, its name) → units. The table itself has empty strings."""
+        """Table → (kind of index, name of index) → units. The table itself is listed under two empty strings."""
         self.is_wanted = self._detail != "NONE"
 
     def read(self, table: Table, size: int, consistent: bool, index: Index | None = None) -> None:
@@ -54,7 +55,7 @@ class Meter:
         parts[part] = parts.get(part, 0.0) + units
 
     def of_one(self) -> Document:
-        """The members of a reply about one table."""
+        """The `ConsumedCapacity` member for an operation on a single table, if the request has asked for it."""
         return {"ConsumedCapacity": self.of_all()["ConsumedCapacity"][0]} if self.is_wanted else {}
 
     def of_all(self) -> Document:
@@ -79,7 +80,8 @@ def _write_units(item: Item | None) -> int:
 
 
 def collection_metrics(request: Document, writes: Iterable[Write]) -> dict[str, list[Document]]:
-    """By table, for tables with a local index. Collections have no limit here, so the estimate is always the lowest."""
+    """The `ItemCollectionMetrics` of each table with a local index. Quorate does not limit the size of an item
+    collection, so it always reports the lowest estimate."""
     found: dict[str, list[Document]] = {}
     for write in writes if request.get("ReturnItemCollectionMetrics") == "SIZE" else ():
         if any(index.local for index in write.table.indexes):

@@ -38,10 +38,10 @@ _ALL: Final = frozenset((*_EXPRESSIONS, *_LEGACY, *PLACEHOLDERS))
 
 class Clauses(NamedTuple):
     condition: Node | None = None
-    """Of a write; or the filter of a read."""
+    """The condition of a write, or the filter of a read."""
     actions: Sequence[Action] = ()
     projection: Sequence[Path] = ()
-    """Empty: all attributes."""
+    """The paths to return. If it is empty, all attributes are returned."""
     keys: dict[str, KeyCondition] | None = None
 
 
@@ -49,11 +49,12 @@ _NONE: Final = Clauses()
 
 
 def clauses_of(request: Document, *with_values: str) -> Clauses:
-    """`with_values`: the expressions of this operation that can use values. Raises `TableError`."""
+    """Parse the request's clauses, or raise `TableError`. `with_values` names the operation's expressions that can use
+    `ExpressionAttributeValues`."""
     if _ALL.isdisjoint(request):
         return _NONE
     expressions = [name for name in _EXPRESSIONS if name in request]
-    # `KeyConditions` may stand beside the other expressions.
+    # DynamoDB allows the legacy `KeyConditions` together with any expression except `KeyConditionExpression`.
     old = [name for name in _LEGACY if name in request and (name != "KeyConditions" or _EXPRESSIONS[-1] in request)]
     if expressions and old:
         both = f"Non-expression parameters: {{{', '.join(old)}}} Expression parameters: {{{', '.join(expressions)}}}"

@@ -12,11 +12,12 @@ NOT_DECOMPRESSED: Final = "InternalFailure"
 """DynamoDB reports a body that it cannot decompress with the status 500."""
 _WINDOWS: Final = {"gzip": 16 + zlib.MAX_WBITS, "deflate": zlib.MAX_WBITS}
 _PARTS_MAX: Final = 16
-"""gzip allows several compressed parts in a row."""
+"""The most gzip members that one body may concatenate."""
 
 
 def decompressed(encoding: str, body: bytes) -> bytes:
-    """`encoding`: the header `Content-Encoding`. Raises `TableError`."""
+    """Decompress `body` as its `Content-Encoding` header says, up to the size limit of a request. Raises
+    `TableError`."""
     window, plain = _WINDOWS.get(encoding.lower()), b""
     if window is None:
         raise _refusal(f"the encoding {encoding[:32]} is not supported; use gzip or deflate")

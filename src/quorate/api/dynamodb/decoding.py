@@ -22,28 +22,29 @@ from quorate.data.tables.json_size import measured
 from quorate.data.tables.values import ITEM_TOO_LARGE, TOO_DEEP, checked_in_steps
 
 _NAMED_FIRST: Final = ("CreateTable", "UpdateTable", "DeleteTable", "DescribeTable")
-"""These report a missing name in words of their own."""
+"""These operations have a special error message for a missing `TableName`."""
 _WITH_MANY_ITEMS: Final = ("BatchWriteItem", "TransactWriteItems")
 _SINGLE_BYTES_MAX: Final = 4 * MIB
-"""The JSON of one item, and of a request that has one. It bounds the time that decoding takes."""
+"""The limit on the JSON of one item, and of a request for one item. It bounds the time of one decoding step."""
 _PART_BYTES: Final = 256 * KIB
 """A larger part of a request is split before it is decoded, unless it is an item."""
 _FEW_VALUES: Final = 4_096
-"""So many values are decoded and checked in one step."""
+"""A request with at most this many values is decoded and validated in a single step."""
 _MAPS_OF_VALUES: Final = ("Item", "Key", "Keys", "ExclusiveStartKey", "ExpressionAttributeValues")
-"""The other members without a shape hold single values."""
+"""The parameters that map names to attribute values. Any other parameter of the shape `ATTRIBUTES` is a single
+value."""
 _ANY: Final = msgspec.json.Decoder()
 _MEMBERS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _ELEMENTS: Final = msgspec.json.Decoder(list[msgspec.Raw])
 
 
 def small_request(shape: Shape, target: str, body: bytes) -> Document:
-    """Raises `TableError`."""
+    """Decode and validate a request in one step. Raises `TableError`."""
     return _checked(shape, target, _decoded(_ANY, body))
 
 
 async def large_request(session: Session, shape: Shape, target: str, body: bytes) -> Document:
-    """Raises `TableError`, or `Failed` if the node has no memory for it now."""
+    """Decode and validate a request in steps. Raises `TableError`, or `Failed` if the node has no memory for it now."""
     if len(body) > _SINGLE_BYTES_MAX and not target.endswith(_WITH_MANY_ITEMS):
         raise invalid(ITEM_TOO_LARGE)
     long_steps = session.database.long_steps
@@ -76,7 +77,7 @@ def _checked(shape: Shape, target: str, given: Any) -> Document:
 
 
 def _in_parts(shape: Shape, text: msgspec.Raw) -> Divided[Any]:
-    """The decoded `text`. The unknown members of a large structure are left out."""
+    """Decode `text` one part at a time. Unknown members of a large structure are skipped."""
     yield
     opening = b"[" if shape.kind is list else b"{"
     if len(text) <= _PART_BYTES or (shape.members or shape.element) is None or memoryview(text)[:1] != opening:
@@ -98,8 +99,8 @@ def _places(container: list[Any] | Document) -> Iterable[Any]:
 
 
 def _check_values(shape: Shape, container: Any, name: str) -> Divided[None]:
-    """Check the attribute values in a part of a request in place, so that the operation need not. `name`: the member of
-    a structure that it is, or is in."""
+    """Replace the attribute values in a part of a request by validated ones, so that the operation need not validate
+    them again. `name` is the parameter that contains this part."""
     for place in _places(container):
         inner = shape.element or (shape.members or {})[place]
         member = place if shape.members else name

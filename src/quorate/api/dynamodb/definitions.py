@@ -17,7 +17,7 @@ from quorate.data.tables.table import Attribute, Index, KeySchema, Stream, Table
 
 ON_DEMAND: Final = "PAY_PER_REQUEST"
 ON_DEMAND_SINCE: Final = "OnDemandSinceMs"
-"""Among the settings of a table whose billing mode was changed."""
+"""The key in `Table.settings` for the time at which the table last became on-demand."""
 THROUGHPUT: Final = "ProvisionedThroughput"
 _ON_DEMAND_UNITS: Final = {"ReadCapacityUnits": 12_000, "WriteCapacityUnits": 4_000}
 """The warm throughput of a new on-demand table."""
@@ -31,7 +31,7 @@ UNSUPPORTED: Final = (
     "VectorIndexes",
     "VectorIndexUpdates",
 )
-"""Parameters of features that do not exist here."""
+"""Parameters for features that Quorate lacks. A request that has one is refused."""
 _SETTINGS: Final = ("BillingMode", THROUGHPUT, "OnDemandThroughput", "WarmThroughput", "TableClass")
 _UNITS_MAX: Final = 10**12
 _UNITS_PER_SHARD: Final = 1_000
@@ -41,7 +41,7 @@ _SAME_NAME: Final = "Both the Hash Key and the Range Key element in the KeySchem
 
 
 def new_table(request: Document, table_id: str, now_ms: int) -> Table:
-    """Raises `TableError`."""
+    """The table that a CreateTable request describes. Raises `TableError`."""
     _check_supported(request)
     settings = _settings({"BillingMode": "PROVISIONED"}, request)
     if settings["BillingMode"] != ON_DEMAND and THROUGHPUT not in request:
@@ -83,7 +83,7 @@ def new_table(request: Document, table_id: str, now_ms: int) -> Table:
 
 
 def changed_table(table: Table, request: Document, now_ms: int) -> Table:
-    """Raises `TableError`."""
+    """The table after an UpdateTable request. Raises `TableError`."""
     _check_supported(request)
     settings, updates = _settings(table.settings, request), request.get("GlobalSecondaryIndexUpdates", [])
     if settings["BillingMode"] != ON_DEMAND and THROUGHPUT not in settings:
@@ -114,7 +114,7 @@ def changed_table(table: Table, request: Document, now_ms: int) -> Table:
 
 
 def attribute_types(table: Table) -> dict[str, str]:
-    """Of all attributes in the keys of the table and its indexes."""
+    """The type of each attribute that is a key of the table or of one of its indexes."""
     schemas = [table.schema, *[index.schema for index in table.indexes]]
     return {name: kind for schema in schemas for name, kind in schema.attributes}
 
@@ -176,14 +176,15 @@ def _settings(before: Document, request: Document) -> Document:
 
 
 def warm_throughput(settings: Document) -> dict[str, int]:
-    """Of a table or a global index."""
+    """The warm throughput to report for a table or global index with these settings."""
     units = settings.get(THROUGHPUT, _ON_DEMAND_UNITS)
     initial = {f"{kind}UnitsPerSecond": units[f"{kind}CapacityUnits"] for kind in ("Read", "Write")}
     return {**initial, **settings.get("WarmThroughput", {})}
 
 
 def _check_warm_throughput(what: str, request: Document, settings: Document, before: Document | None = None) -> None:
-    """`settings` include the request's. `before`: the earlier ones, unless the table or index is new."""
+    """Refuse a warm throughput that is too low. `settings` are those after the request, and `before` is None for a new
+    table or index."""
     lowest = warm_throughput(_without(settings, "WarmThroughput") if before is None else before)
     for name, units in request.get("WarmThroughput", {}).items():
         if units >= lowest[name]:

@@ -1,4 +1,4 @@
-"""The `TableDescription` in replies."""
+"""Builds the `TableDescription` that operations on tables return."""
 
 from __future__ import annotations
 

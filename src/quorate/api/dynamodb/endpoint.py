@@ -11,7 +11,7 @@ import logging
 import zlib
 from collections.abc import Mapping
 from itertools import product
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from aiohttp import web
 from multidict import CIMultiDict, MultiMapping
@@ -24,10 +24,9 @@ from quorate.api.dynamodb.retries import Retries
 from quorate.api.dynamodb.service import Reply, error_reply
 from quorate.api.dynamodb.signature import Signature, signature_in, verify
 from quorate.api.http import call as http
-from quorate.api.http.bodies import read_body
-from quorate.api.http.connection import HttpConnection
+from quorate.api.http.bodies import read_body, send_in_pieces
+from quorate.api.http.connection import HttpConnection, ServerState
 from quorate.api.http.problems import Problem
-from quorate.api.http.siblings import send_in_pieces
 from quorate.api.logins import Login, Logins
 from quorate.base import steps
 from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
@@ -43,14 +42,11 @@ from quorate.node.membership.secrets import ClusterSecret
 from quorate.node.users.access_keys import access_key
 from quorate.node.users.users import User
 
-if TYPE_CHECKING:
-    from quorate.api.http.listener import HttpListener
-
 _CONTENT_TYPE: Final = "application/x-amz-json-1.0"
 _PROBLEMS: Final = {400: "SerializationException", 413: "RequestEntityTooLarge", 503: "ServiceUnavailable"}
-"""By status. The others deny access."""
+"""The DynamoDB error for the status of an HTTP problem. Any other status becomes `AccessDeniedException`."""
 _READS: Final = ("GetItem", "GetItems", "Query", "Scan", "GetRecords")
-"""The endings of the targets that change nothing and can have large replies."""
+"""Suffixes of the operations that only read, and can have large replies."""
 _THROTTLED: Final = error_reply(TableError("ThrottlingException", http.NO_ROOM))
 log = logging.getLogger("quorate.dynamodb")
 
@@ -59,7 +55,7 @@ class _Caller(NamedTuple):
     login: Login
     signature: Signature
     secret: str
-    """Empty if the cluster has no password."""
+    """The secret of the access key. It is empty if no signature has to be verified."""
 
 
 class _ClientSession(Session):
@@ -80,7 +76,7 @@ class _ClientSession(Session):
 
 
 class Endpoint:
-    def __init__(self, server: HttpListener) -> None:
+    def __init__(self, server: ServerState) -> None:
         self._server = server
         self._catalog = Catalog(server.store)
         self._upkeep = Upkeep(server.store, server.database, self._catalog)
@@ -89,7 +85,7 @@ class Endpoint:
         self._users: Mapping[str, User] | None = None
         self._secrets: list[ClusterSecret] = []
         self._keys: dict[str, tuple[str, bytes, str]] = {}
-        """Id of an access key → (user, salt of the password, secret), for `_users` and `_secrets`."""
+        """Access key id → (user, salt of the password, secret). It is rebuilt when `_users` or `_secrets` change."""
 
     def keep_up(self) -> None:
         """Begin a round of background work, unless one is running."""
@@ -105,7 +101,8 @@ class Endpoint:
         self._keeps_up = False
 
     async def answer(self, connection: HttpConnection, request: web.BaseRequest, request_id: str) -> web.StreamResponse:
-        """The caller releases what the connection holds afterwards."""
+        """Answer a request that aiohttp has parsed. The caller then releases the memory that the connection has
+        reserved."""
         server, headers = self._server, request.headers
         try:
             caller = self._caller(connection, headers)
@@ -122,7 +119,8 @@ class Endpoint:
         return web.Response(status=status, body=body, headers=_fields(request_id, body))
 
     async def _reply_to(self, call: http.Call, caller: _Caller) -> tuple[int, bytes]:
-        """The status and the body. The request and the decoded reply are freed before the client reads."""
+        """The status and body of the reply. Returning frees the request and the decoded reply before the client
+        reads."""
         connection, headers = call.connection, call.request.headers
         body = await read_body(call, REQUEST_BYTES_MAX, may_be_compressed=True)
         caller = caller._replace(login=call.login)
@@ -136,7 +134,7 @@ class Endpoint:
         return self._counted(connection, headers["X-Amz-Target"], reply)
 
     def answer_directly(self, connection: HttpConnection, headers: MultiMapping[str], body: bytes) -> None:
-        """The same as `answer`, for a request that has bypassed the HTTP library (`api.http.direct`)."""
+        """Like `answer`, for a request that has bypassed aiohttp (`api.http.direct`)."""
         server, target = self._server, headers["X-Amz-Target"]
         request_id, began_ms = server.next_request_id(), server.clock.monotonic_ms()
 
@@ -162,7 +160,7 @@ class Endpoint:
             steps.run(operation, send)
 
     def _caller(self, connection: HttpConnection, headers: MultiMapping[str]) -> _Caller:
-        """The checks before the body is read. Raises `TableError` or `Problem`."""
+        """Identify the caller from the headers, before the body is read. Raises `TableError` or `Problem`."""
         server, host = self._server, headers.get("Host", "")
         server.check_certificate(connection)
         server.guard.check_origin(headers.get("Origin"), host)
@@ -201,9 +199,9 @@ class Endpoint:
         return self._retries.once(login.account.name, headers, body, run)
 
     def _counted(self, connection: HttpConnection, target: str, reply: Reply) -> tuple[int, bytes]:
-        """The status and body of a reply, which the connection now holds in place of the request.
+        """Encode a reply, and count it in the clients' memory instead of the request.
 
-        If there is no room, a read is throttled. A write may be done, so its client only loses the connection.
+        If there is no room, a read is throttled. A write may already be done, so its connection is closed instead.
         """
         status, body = self._encoded(reply)
         connection.release()
@@ -221,7 +219,7 @@ class Endpoint:
         return reply.status, b"" if reply.document is NO_BODY else encode(reply.document)
 
     def _login(self, signature: Signature, connection: HttpConnection) -> tuple[Login, str]:
-        """Whose key the request names, and that key's secret."""
+        """The user and the secret of the access key that the signature names. Raises `TableError`."""
         logins = self._server.logins
         if logins.users is not self._users or logins.cluster_secrets != self._secrets:
             self._users, self._secrets, self._keys = logins.users, logins.cluster_secrets, {}
@@ -259,7 +257,7 @@ def _refusal(error: TableError | Problem) -> Reply:
 
 
 async def _guarded(call: Call, reservation: Reservation, target: str, body: bytes, request_id: str) -> Reply:
-    """A bug must not leave the client without a reply."""
+    """Run the operation, and turn a bug into a 500, so that the client always gets a reply."""
     try:
         reply = await service.respond(call, target, body)
     except Exception:

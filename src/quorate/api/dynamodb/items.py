@@ -33,16 +33,16 @@ def projected(item: Item, clauses: Clauses) -> Item:
 
 
 class Read(NamedTuple):
-    """One of the items of a reply."""
+    """An item that was read for a batch or transaction."""
 
     shown: msgspec.Raw | None
-    """The JSON of its projection, which takes far less memory than the decoded item. None: it is absent."""
+    """The projected item as JSON, which takes far less memory than the decoded item. It is None if there is no item."""
     size: int
-    """The size of the whole item."""
+    """The size of the whole item, for limits and billing."""
 
 
 async def read_item(session: Session, found: GetResult, clauses: Clauses) -> Read:
-    """Raises `Failed`."""
+    """Decode and project a stored item. Raises `Failed` if the node has no memory for a large one."""
     is_large = json_bytes(found) > LONG_JSON_BYTES
     if is_large:
         await wait_to_decode(session, found)
@@ -69,7 +69,7 @@ async def get_item(call: Call, request: Document) -> Document:
 
 
 class Parsed(NamedTuple):
-    """A write, checked as far as that is possible without its table."""
+    """A write that is validated as far as is possible without its table's description."""
 
     kind: int
     request: Document
@@ -78,7 +78,7 @@ class Parsed(NamedTuple):
 
 
 def parsed_write(kind: int, request: Document) -> Parsed:
-    """Raises `TableError`."""
+    """Validate the item or key of a write, and parse its clauses. Raises `TableError`."""
     if kind == PUT:
         return Parsed(kind, request, checked_item(request["Item"]), clauses_of(request, "ConditionExpression"))
     clauses = clauses_of(request, *(["UpdateExpression"] if kind == UPDATE else []), "ConditionExpression")
@@ -86,7 +86,7 @@ def parsed_write(kind: int, request: Document) -> Parsed:
 
 
 async def checked_write(call: Call, parsed: Parsed) -> Write:
-    """Raises `TableError`."""
+    """Validate a write against its table's schema and the user's rights. Raises `TableError`."""
     kind, request, item, clauses = parsed
     if kind == PUT:
         check_size(item)
@@ -107,7 +107,7 @@ async def checked_write(call: Call, parsed: Parsed) -> Write:
 
 
 def _assigned(clauses: Clauses) -> Item:
-    """The attributes that an update sets to given values."""
+    """The top-level attributes that an update sets to constants, with these constants."""
     return {
         str(path.parts[0]): operand.value
         for verb, path, operand in clauses.actions
@@ -163,7 +163,7 @@ _CONDITION: Final = {
     **PLACEHOLDERS,
 }
 CONDITION: Final = {"TableName": TABLE_NAME, **_CONDITION}
-# An error lists the bad members of a request in the order of its shape. These orders are DynamoDB's.
+# An error lists the invalid parameters in the order of the shape, so these shapes follow DynamoDB's order.
 _FIRST: Final[dict[str, Shape]] = {
     "TableName": ITEM_TABLE_NAME,
     "ReturnValues": one_of("ALL_NEW", "UPDATED_OLD", "ALL_OLD", "NONE", "UPDATED_NEW"),

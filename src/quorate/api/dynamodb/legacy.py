@@ -27,7 +27,7 @@ _OPERATORS: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
     "GE": (">=", SCALARS),
     "CONTAINS": ("contains", SCALARS + ("BOOL", "NULL")),  # noqa: RUF005
 }
-"""Operator → that of expressions, and the types of values that it takes."""
+"""Legacy operator → (the same operator in expressions, the types of values that it accepts)."""
 
 _COMPARISON: Final = {"AttributeValueList": list_of(ATTRIBUTES), "ComparisonOperator": one_of(*_OPERATORS)}
 CONDITIONS: Final = map_of(structure("ComparisonOperator", **_COMPARISON))
@@ -38,7 +38,7 @@ ATTRIBUTES_TO_GET: Final = list_of(TEXT, 1)
 
 
 def condition_of(request: Document, parameter: str) -> Node | None:
-    """The condition in `Expected`, `QueryFilter` or `ScanFilter`."""
+    """Translate `Expected`, `QueryFilter` or `ScanFilter`, whichever `parameter` names, into a condition."""
     given: Mapping[str, Document] = request.get(parameter, {})
     if "ConditionalOperator" in request and not given:
         raise invalid("ConditionalOperator cannot be used without Filter or Expected")
@@ -60,7 +60,7 @@ def key_conditions_of(given: Mapping[str, Document]) -> dict[str, KeyCondition]:
 
 
 def _expectation(name: str, given: Document) -> Document:
-    """An entry of `Expected`, as an operator with a list of values."""
+    """Normalise an entry of `Expected` to a `ComparisonOperator` with an `AttributeValueList`."""
     operator, has_value, has_list = given.get("ComparisonOperator"), "Value" in given, "AttributeValueList" in given
     problem = ""
     if has_value and has_list:
@@ -98,7 +98,7 @@ def _comparison(given: Document) -> tuple[str, list[Value]]:
 
 
 def actions_of(given: Mapping[str, Document]) -> list[Action]:
-    """The actions in `AttributeUpdates`."""
+    """Translate `AttributeUpdates` into the actions of an update expression."""
     actions = []
     for name, update in given.items():
         verb, path = update.get("Action", "PUT"), Path((name,))

@@ -25,7 +25,6 @@ from quorate.node.store import OTHER_SEGMENT
 
 _BAD_START: Final = "The provided starting key is invalid"
 _SEGMENTS_MAX: Final = 1_000_000
-"""Items that are filtered in one turn of the event loop."""
 
 
 async def query(call: Call, request: Document) -> Document:
@@ -111,7 +110,7 @@ def _start_of(request: Document) -> Item | None:
 
 
 async def _target(call: Call, request: Document, clauses: Clauses, start: Item | None) -> tuple[Table, Index | None]:
-    """The table and the index that a request reads, if the request fits them."""
+    """Find the table and index that a request reads, and validate the request against them."""
     table, index = await call.readable(request["TableName"]), None
     if "IndexName" in request and table.index(request["IndexName"]) is None:
         table = await call.catalog.describe(call.session, table.name)  # Another node may just have added the index.
@@ -130,7 +129,7 @@ async def _target(call: Call, request: Document, clauses: Clauses, start: Item |
 
 
 def _bad_select(request: Document, clauses: Clauses) -> str:
-    """What is wrong with `Select`, if anything."""
+    """The error message for an invalid `Select`, or "" if it is valid."""
     select = request.get("Select")
     if select == "SPECIFIC_ATTRIBUTES" and not clauses.projection:
         return "Must specify the AttributesToGet or ProjectionExpression when choosing to get SPECIFIC_ATTRIBUTES"
@@ -157,7 +156,7 @@ def _check_global(request: Document, clauses: Clauses, table: Table, index: Inde
 
 
 def _not_projected(table: Table, index: Index, paths: Sequence[Path]) -> str:
-    """The attributes of these paths that the index lacks, separated by commas."""
+    """The attributes in these paths that the index does not project, separated by commas."""
     held = {*index.included, *dict(table.schema.attributes + index.schema.attributes)}
     names = dict.fromkeys([str(path.parts[0]) for path in paths if index.projection != "ALL"])
     return ", ".join([name for name in names if name not in held])

@@ -15,7 +15,7 @@ _TOO_MUCH: Final = Failure("overloaded", "the request's items take too much memo
 
 
 class Reservation:
-    """All sessions of a request share one. Its connection releases the memory when the reply is ready."""
+    """The memory that one request has reserved. Its connection releases it when the reply is ready."""
 
     __slots__ = ("_bytes", "_connection", "has_ended")
 
@@ -25,7 +25,7 @@ class Reservation:
         self.has_ended = False
 
     def add(self, size: int) -> None:
-        """A negative `size` gives memory back. Raises `Failed` if there is no room."""
+        """Reserve `size` more bytes, or release them if it is negative. Raises `Failed` if there is no room."""
         if self.has_ended:
             return
         total = self._bytes + size

@@ -1,8 +1,8 @@
-"""Makes a write count once although its client repeats it.
+"""Applies a write once although its client repeats it.
 
-AWS's clients repeat a request after a 500 or a lost reply. All attempts have the same `amz-sdk-invocation-id`. A node
-keeps the replies to recent writes in memory, and gives a later attempt the reply of the first. Updates that must not
-run twice also leave receipts, which all nodes see (`data.tables.receipts`).
+AWS's clients repeat a request after a 500 or a lost reply, always with the same `amz-sdk-invocation-id`. A node caches
+the replies to recent writes, and answers a later attempt from that cache. Updates that must not run twice also store
+completion records, which all nodes see (`data.tables.completions`).
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from quorate.data.tables.storage import encode
 
 KEPT_BYTES_MAX: Final = 16 * MIB
 _ENTRY_BYTES: Final = 500
-"""The memory of an entry with an empty reply."""
+"""The memory of a cache entry, without its reply."""
 _DECODED_FACTOR: Final = 8
-"""A document takes about so many times the memory of its JSON."""
+"""A decoded reply takes about this many times the memory of its JSON."""
 _WRITES: Final = (
     ".PutItem",
     ".UpdateItem",
@@ -46,7 +46,8 @@ class _Entry:
     def __init__(self, number: int) -> None:
         self.number = number
         self.reply: Reply | None = None
-        """After the attempt has ended, None means that neither it nor an earlier one was done."""
+        """The reply for later attempts. If it is None after the attempt has ended, no attempt so far has written
+        anything."""
         self.size = _ENTRY_BYTES
         self.waiting: list[Callable[[Reply], None]] = []
 
@@ -60,7 +61,7 @@ class Retries:
     async def once(
         self, user: str, headers: Mapping[str, str], body: bytes, run: Callable[[Attempt | None], Operation[Reply]]
     ) -> Reply:
-        """The reply of an earlier attempt at this request, or else of `run`, which must not raise."""
+        """Return the reply of an earlier attempt at this request, or else call `run`, which must not raise."""
         target, invocation = headers["X-Amz-Target"], headers.get("amz-sdk-invocation-id")
         if not invocation or not target.endswith(_WRITES):
             return await run(None)
@@ -71,7 +72,7 @@ class Retries:
         earlier = self._running.get(key) or self._ended.get(key)
         if earlier is not None:
             if entry.number <= 1 and earlier.number <= 1:
-                return await run(attempt)  # Two first attempts: the client uses one id for many requests.
+                return await run(attempt)  # Both are first attempts, so this client reuses its invocation ids.
             if earlier.reply is not None or key in self._running:
                 return earlier.reply or await steps.Wait[Reply](earlier.waiting.append)
             attempt.is_retry = entry.number != earlier.number + 1
@@ -79,8 +80,11 @@ class Retries:
         self._running[key] = entry
         reply = await run(attempt)
         del self._running[key]
-        # Without a receipt, an update that may have been done is not tried again: its client gets the error.
-        if reply.status == 200 or (reply.status == 500 and target.endswith(".UpdateItem") and not attempt.has_receipt):
+        # An update with an unknown outcome and no completion record must not run again, so its retries get the same
+        # 500.
+        if reply.status == 200 or (
+            reply.status == 500 and target.endswith(".UpdateItem") and not attempt.has_completion
+        ):
             entry.reply = reply
             entry.size += _DECODED_FACTOR * len(encode(reply.document))
             self._keep(key, entry)

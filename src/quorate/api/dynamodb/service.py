@@ -1,4 +1,4 @@
-"""Runs one operation, from the bytes of its request to the status and document of its reply. It knows no sockets."""
+"""Runs one operation, from the bytes of its request to the status and document of its reply. It does no network IO."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ OPERATIONS: Final[dict[str, Operation]] = {
     },
     **{f"DynamoDBStreams_20120810.{name}": operation for name, operation in streams.OPERATIONS.items()},
 }
-"""By the header `X-Amz-Target`."""
+"""All operations, by the value of the `X-Amz-Target` header."""
 ACCESS_DENIED: Final = "AccessDeniedException"
 
 _PARTIQL: Final = ("ExecuteStatement", "ExecuteTransaction")
@@ -56,9 +56,9 @@ class Reply(NamedTuple):
     status: int
     document: Document
     error: str = ""
-    """Its type."""
+    """The type of the error, or "" after a success."""
     table: str = ""
-    """For the audit log."""
+    """The table that the request names, for the audit log."""
 
 
 def error_reply(error: TableError, status: int = 400) -> Reply:

@@ -28,26 +28,27 @@ class Shape(msgspec.Struct, frozen=True):
     kind: type
     low: int | None = None
     high: int | None = None
-    """Of a number, or of the length of anything else."""
+    """`low` and `high` bound a number's value, or the length of a string, list or map."""
     choices: tuple[str, ...] = ()
     is_name: bool = False
     name_check: Literal["all", "first", "utf-16"] = "all"
-    """How a bad name is reported: with all rules that it breaks, with the first, or by its length in UTF-16."""
+    """How an invalid name is reported: with every rule that it breaks, with only the first, or with its length in
+    UTF-16."""
     may_be_arn: bool = False
     members: Mapping[str, Shape] | None = None
-    """Of a structure."""
+    """The shape of each member, if this is a structure."""
     required: tuple[str, ...] = ()
     element: Shape | None = None
-    """Of a list or map. None: the operation checks the elements."""
+    """The shape of each element of a list or map. If it is None, the operation validates the elements."""
     name: str = ""
-    """Of a structure, as errors quote it."""
+    """The name under which errors quote a structure."""
 
 
 class _Errors(list[str]):
-    """The violations in one request."""
+    """The violated constraints that were found in one request."""
 
     elements = 0
-    """The number of elements that its lists and maps had so far."""
+    """The number of elements in the lists and maps that have been validated so far."""
 
 
 def structure(*required: str, **members: Shape) -> Shape:
@@ -95,12 +96,13 @@ def violation(value: Any, place: str, rule: str) -> str:
 
 
 def unquoted_violation(place: str, rule: str) -> TableError:
-    """The form of DynamoDB's newer checks."""
+    """A violated constraint, worded as in DynamoDB's newer checks, which do not quote the value."""
     return violations(f"Value at '{place}' failed to satisfy constraint: Member must {rule}")
 
 
 def shown(value: Any, shape: Shape | None = None) -> str:
-    """The beginning of an unchecked value: as Java prints it where the shape is known, and otherwise as JSON."""
+    """Quote the beginning of an unvalidated value for an error. Like DynamoDB, it uses Java's format if the shape is
+    known."""
     if shape is not None:
         if shape.members is not None and isinstance(value, dict):
             members = [f"{_lowered(name)}={shown(value.get(name), one)}" for name, one in shape.members.items()]
@@ -161,7 +163,7 @@ def _checked_members(shape: Shape, given: dict[str, Any], prefix: str, errors: _
 
 
 def _is_plainly_fine(shape: Shape, value: Any) -> bool:
-    """A short cut for the members of most requests. False: it needs the whole check."""
+    """A fast check for the usual parameters. If it returns False, the value needs the full check."""
     if shape.is_name:
         return (shape.low or 0) <= len(value) <= (shape.high or 0) and _NAME.fullmatch(value) is not None
     if shape.choices:

@@ -35,7 +35,7 @@ class Signature(NamedTuple):
 
 
 def signature_in(authorization: str) -> Signature:
-    """Raises `TableError`."""
+    """Parse the `Authorization` header, without verifying it. Raises `TableError`."""
     if not authorization:
         raise TableError("MissingAuthenticationTokenException", "Request is missing Authentication Token")
     match = _AUTHORIZATION.fullmatch(authorization) if authorization.isascii() else None
@@ -49,7 +49,8 @@ def signature_in(authorization: str) -> Signature:
 def verify(
     signature: Signature, secret: str, path: str, header: Callable[[str], Sequence[str]], body: bytes, now_ms: int
 ) -> None:
-    """Raise `TableError` unless the holder of `secret` has signed this POST recently. `header`: values by name."""
+    """Raise `TableError` unless this POST was signed recently with `secret`. `header` returns the values of a
+    header."""
     names, signed_at = signature.signed_headers.split(";"), "".join(header("x-amz-date"))
     if not all(name in names for name in _MUST_BE_SIGNED):
         raise _invalid("'Host' and 'X-Amz-Target' must be 'SignedHeaders' in the AWS Authorization.")

@@ -19,7 +19,7 @@ _FIRST_NUMBER: Final = 10**20
 """The sequence number of position 0. Sequence numbers have at least 21 digits."""
 _LISTED_MAX: Final = 100
 _CLOSING_MS: Final = 15_000
-"""How long the shards of a disabled stream stay open, for transactions that began before."""
+"""How long the shards of a disabled stream stay open, so that writes that began earlier can add their records."""
 _EXPIRY: Final = {"PrincipalId": "dynamodb.amazonaws.com", "Type": "Service"}
 
 
@@ -94,8 +94,8 @@ async def describe_stream(call: Call, request: Document) -> Document:
 
 async def get_shard_iterator(call: Call, request: Document) -> Document:
     kind = request["ShardIteratorType"]
-    for parameter, ending in (("SequenceNumber", "_SEQUENCE_NUMBER"), ("Timestamp", "_TIMESTAMP")):
-        if (parameter in request) != kind.endswith(ending):
+    for parameter, suffix in (("SequenceNumber", "_SEQUENCE_NUMBER"), ("Timestamp", "_TIMESTAMP")):
+        if (parameter in request) != kind.endswith(suffix):
             raise invalid(
                 f"{parameter} must {'not ' * (parameter in request)}be specified with ShardIteratorType {kind}"
             )
@@ -113,7 +113,7 @@ async def get_shard_iterator(call: Call, request: Document) -> Document:
         if not (number.isascii() and number.isdigit() and 0 <= int(number) - _FIRST_NUMBER <= position):
             raise invalid(f"Invalid SequenceNumber for ShardId {request['ShardId']}: {number}")
         position = min(position, int(number) - _FIRST_NUMBER + kind.startswith("AFTER"))
-        await streams.read(call.session, head, position, 1)  # Refuses a position that has expired.
+        await streams.read(call.session, head, position, 1)  # This raises if the position has expired.
     return {"ShardIterator": f"{request['StreamArn']}|{shard}|{position}|{call.session.now_ms()}"}
 
 
@@ -122,7 +122,7 @@ async def get_records(call: Call, request: Document) -> Document:
     if match is None:
         raise invalid("Invalid ShardIterator")
     arn, (shard, position, issued_ms) = match[1], map(int, match.groups()[1:])
-    if now_ms - issued_ms > limits.ITERATOR_LIFETIME_MS:
+    if now_ms - issued_ms > limits.ITERATOR_TTL_MS:
         raise TableError("ExpiredIteratorException", "Iterator expired. An iterator is valid for 15 minutes")
     table, stream = await _find(call, arn)
     if shard >= stream.shards:

@@ -1,4 +1,4 @@
-"""The operations on tables: their definitions, tags and time to live, and the describe calls that tools make."""
+"""The operations on whole tables: definitions, tags, TTL, and the Describe and List calls that tools expect."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from quorate.data.tables.table import Table
 _LISTED_MAX: Final = 100
 _ENDPOINT_MINUTES: Final = 1_440
 _QUOTAS: Final = {"Account": 80_000, "Table": 40_000}
-"""DynamoDB's defaults, in capacity units."""
+"""DynamoDB's default quotas in capacity units, which DescribeLimits reports."""
 
 
 async def create_table(call: Call, request: Document) -> Document:
-    # The id comes from the node's own time and random numbers, so that the simulator can repeat it.
+    # The id is derived from the node's clock and random source, so that a simulation is repeatable.
     now_ms = call.session.now_ms()
     origin = f"{request['TableName']} {call.catalog.node.self_number()} {now_ms} {call.session.database.random()}"
     table = definitions.new_table(request, str(uuid.UUID(bytes=xxh3_128_digest(origin.encode()), version=4)), now_ms)
@@ -56,7 +56,8 @@ async def update_table(call: Call, request: Document) -> Document:
 
     table = await call.catalog.change(call.session, request["TableName"], change)
     if request.get("StreamSpecification", {}).get("StreamEnabled"):
-        await call.session.pause(limits.SETTLING_MS)  # Every write after the reply must be in the stream.
+        # Wait until all nodes know the stream, so that it has every later write.
+        await call.session.pause(limits.SETTLING_MS)
     only_protects = request.keys() == {"TableName", "DeletionProtectionEnabled"}
     description = describe(call, table, "" if only_protects else "UPDATING")
     for described in description.get("GlobalSecondaryIndexes", ()):
@@ -87,7 +88,7 @@ async def _tagged(call: Call, request: Document) -> Table:
         raise invalid(f"Invalid TableArn: Invalid ResourceArn provided as input {arn}")
     table = await call.catalog.find(call.session, match[1])
     if table is None:
-        raise not_found(f"ResourcArn: {arn} not found")  # DynamoDB's spelling.
+        raise not_found(f"ResourcArn: {arn} not found")  # The misspelling is DynamoDB's.
     return table
 
 
@@ -182,7 +183,7 @@ async def describe_endpoints(call: Call, request: Document) -> Document:
 
 
 def _nothing_listed(member: str, **parameters: Shape) -> Operation:
-    """A listing of something that cannot be created here."""
+    """A List operation for resources that Quorate cannot create. Its result is always empty."""
 
     async def run(call: Call, request: Document) -> Document:
         return {member: []}

@@ -61,7 +61,7 @@ async def _parsed_entry(call: Call, entry: Document) -> Parsed:
         raise invalid("Invalid Request: TransactWriteRequest should contain Delete or Put or Update request")
     if len(entry) > 1:
         raise invalid("TransactItems can only contain one of Check, Put, Update or Delete")
-    await call.session.pause()  # Checking a large item takes a while.
+    await call.session.pause()  # Validating a large item is slow, so let other requests run.
     ((member, request),) = entry.items()
     return parsed_write(_KINDS[member], request)
 
@@ -92,7 +92,8 @@ def _token_of(call: Call, request: Document) -> Token | None:
 def _without_mismatches(results: Sequence[T | Mismatch]) -> list[T]:
     valid = [result for result in results if not isinstance(result, Mismatch)]
     if len(valid) < len(results):
-        first = next(result for result in results if isinstance(result, Mismatch))  # DynamoDB checks no further.
+        # DynamoDB reports only the first one.
+        first = next(result for result in results if isinstance(result, Mismatch))
         raise Cancelled([first if result is first else None for result in results])
     return valid
 

@@ -1,7 +1,6 @@
-"""The HTTP interface: the store for curl, scripts, and browsers.
+"""The HTTP interface, for scripts, browsers and the dashboard. Read `routes` first.
 
-Reading path: `routes` (every call, declared once: routing, the parsing of parameters and the OpenAPI document all come
-from there), `server` (what requests share, and the life of one), `connection` (the limits of one client), `guard` (whom
-to answer at all), then the handlers: `values`, `buckets`, `cluster`, `membership`, `health`. Knows a node only as a
-`Store`.
+`routes` declares every call once. Routing, the parsing of parameters and the OpenAPI document all follow from that.
+`server` takes a request through authentication and routing to its function in `handlers`, and `connection` limits what
+one client can use. Every error is a `problems.Problem`. This package reaches the node only through `Store`.
 """

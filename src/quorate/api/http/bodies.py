@@ -1,30 +1,30 @@
-"""Bodies of requests, taken in within bounds.
+"""Reads the bodies of requests and sends those of responses, within the limit on the memory of all clients.
 
-A length that is announced is checked before anything is read, one that is not (chunked) is counted as it comes; past
-its bound a body is refused with 413 and the connection ends, since its rest is not read. What all bodies together hold
-is bounded too (`base.admission.client_memory`), and counted as it arrives: a promise takes no memory, so that slow
-uploads which announce much keep nobody out. A body that stops coming is the connection's concern (`HttpConnection`).
+A body that exceeds its limit gets a 413, and its connection is closed. Memory is counted as the bytes arrive and not as
+they are announced, so slow uploads cannot keep other clients out. `HttpConnection` times out a body that stalls.
 
-A compressed body is refused unless the caller decompresses it: it would be stored as it came, without its encoding.
+A compressed body is refused unless the caller decompresses it, because it would be stored without its encoding.
 """
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import msgspec
+from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
+from multidict import CIMultiDict
 
 from quorate.api.http.call import JSON_TYPE, Call
 from quorate.api.http.problems import Problem
-from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX
+from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX, HTTP_PIECE_BYTES
 
 Document = TypeVar("Document")
 
 
 async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False) -> bytes:
-    """The request's body, of at most `bytes_max` bytes. Raises `Problem`, also if its user has lost the right to the
-    call while it came: a body may take as long as it likes."""
+    """Read the request's body, of at most `bytes_max` bytes, or raise `Problem`. An upload can take long, so the user's
+    rights are checked again afterwards."""
     request = call.request
     headers = request.headers
     if "Content-Encoding" in headers and not may_be_compressed:
@@ -57,12 +57,12 @@ async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False)
         raise Problem("bad-request", f"the body is malformed: {error.message}", close=True) from None
     finally:
         call.connection.body_ends()
-    call.server.check_again(call)
+    call.check_again()
     return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
 
 async def read_document(call: Call, kind: type[Document], bytes_max: int = HTTP_DOCUMENT_BYTES_MAX) -> Document:
-    """The request's body, a JSON document of the type `kind`; raises `Problem`."""
+    """Read the request's body as a JSON document of the type `kind`. Raises `Problem`."""
     content_type = call.request.headers.get("Content-Type", "").partition(";")[0].strip().lower()
     if content_type != JSON_TYPE:
         raise Problem("unsupported-media-type", f"a JSON document is expected here; send Content-Type: {JSON_TYPE}")
@@ -75,5 +75,29 @@ async def read_document(call: Call, kind: type[Document], bytes_max: int = HTTP_
 
 
 def _too_large(bytes_max: int, what: str) -> Problem:
-    members: dict[str, Any] = {"outcome": "not done"}
-    return Problem("too-large", f"a body has at most {bytes_max} bytes here; {what}", close=True, **members)
+    return Problem("too-large", f"a body has at most {bytes_max} bytes here; {what}", close=True, outcome="not done")
+
+
+async def send(call: Call, status: int, headers: CIMultiDict[str], body: bytes) -> web.StreamResponse:
+    """Respond with `body`. A large one counts in the clients' memory, and is sent in pieces as the client reads it."""
+    if len(body) <= HTTP_PIECE_BYTES or call.request.method == "HEAD":
+        return web.Response(status=status, headers=headers, body=body)
+    call.hold(len(body))
+    return await send_in_pieces(call, status, headers, body)
+
+
+async def send_in_pieces(call: Call, status: int, headers: CIMultiDict[str], body: bytes) -> web.StreamResponse:
+    """Send a large body as fast as the client reads it. The caller must have counted it in the clients' memory."""
+    response = web.StreamResponse(status=status, headers=headers)
+    response.content_length = len(body)
+    response.headers["Quorate-Request-Id"] = call.request_id
+    response.headers["Server"] = "Quorate"
+    if call.server.closing:
+        response.force_close()
+    await response.prepare(call.request)
+    view = memoryview(body)
+    for start in range(0, len(view), HTTP_PIECE_BYTES):
+        # This waits until the client has read most of the previous piece.
+        await response.write(view[start : start + HTTP_PIECE_BYTES])
+    await response.write_eof()
+    return response

@@ -1,4 +1,4 @@
-"""Buckets: their properties, and their keys page by page."""
+"""Handlers for the properties of buckets, and for listing their keys."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import msgspec
 from aiohttp import web
 
 from quorate.api.bucket_sizes import readable_sizes
-from quorate.api.http.bodies import read_document
+from quorate.api.http.bodies import read_document, send
 from quorate.api.http.call import Call, answer_of, ask, json_answer, json_headers
 from quorate.api.http.documents import (
     BucketChanges,
@@ -23,7 +23,7 @@ from quorate.api.http.documents import (
     name_of,
 )
 from quorate.api.http.problems import Problem, of_failure
-from quorate.api.http.siblings import documents_of, send
+from quorate.api.http.siblings import documents_of
 from quorate.base.failure import Failure
 from quorate.base.keyspace import check_tag
 from quorate.data import paged_reads
@@ -32,7 +32,7 @@ from quorate.data.typed_values import siblings_of
 from quorate.dynamo.ring.buckets import ALL_REGIONS, DEFAULTS, FOLLOW, BucketProperties
 from quorate.dynamo.versions.context import encode_context
 from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
-from quorate.node.store import KeysRequest
+from quorate.node.store import KeysPage, KeysRequest
 
 
 async def list_buckets(call: Call) -> web.StreamResponse:
@@ -43,7 +43,7 @@ async def list_buckets(call: Call) -> web.StreamResponse:
     if isinstance(page, Failure):
         if cursor:
             raise of_failure(page, "bad-request")
-        page = SizesPage([], "", complete=False)  # The properties are known without the other members.
+        page = SizesPage([], "", complete=False)  # This node can still list the buckets that have properties.
     sizes: dict[bytes, dict[str, int]] = {
         name: {} for name in store.buckets() if call.account.reads(name) and not cursor
     } | {one.name: {"keys": one.keys, "size_bytes": one.size_bytes} for one in page.buckets}
@@ -118,14 +118,19 @@ async def get_range(call: Call) -> web.StreamResponse:
         values=options.get("values", False),
     )
     page = await call.perform(lambda session: session.keys(request))
-    entries = [RangeEntry(name_of(key)) for key in page.keys]
     if request.values:
         page = await call.perform(partial(paged_reads.with_whole_values, bucket=bucket, page=page))
-        entries = [
-            RangeEntry(name_of(key), encode_context(result.context), documents_of(siblings_of(result)))
-            for key, result in zip(page.keys, page.results, strict=True)
-        ]
+    entries = entries_of(page, request.values)
     return await send(call, 200, json_headers(), msgspec.json.encode(RangeDocument(entries, page.cursor or None)))
+
+
+def entries_of(page: KeysPage, with_values: bool) -> list[RangeEntry]:
+    if not with_values:
+        return [RangeEntry(name_of(key)) for key in page.keys]
+    return [
+        RangeEntry(name_of(key), encode_context(result.context), documents_of(siblings_of(result)))
+        for key, result in zip(page.keys, page.results, strict=True)
+    ]
 
 
 def _bucket_answer(call: Call) -> web.Response:
@@ -146,7 +151,7 @@ def _now_and_after(call: Call, bucket: bytes) -> tuple[BucketProperties, QuorumD
 
 
 def _text(value: object) -> str:
-    """A property's value as a person would type it, which is how the store takes it."""
+    """Format a property's value as on the command line, which is the form that the store parses."""
     if value is None:
         return FOLLOW
     return str(value).lower() if isinstance(value, bool) else str(value)

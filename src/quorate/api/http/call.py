@@ -1,30 +1,29 @@
-"""One request on its way through a handler, and how handlers ask the store.
+"""The request as a handler sees it, and helpers to call the store and to build responses.
 
-The store answers through a callback; a handler waits for it in a future, one for each question. Here, unlike on the
-client port, a request costs a task anyway (the HTTP library's), so that a future more does not show.
+The store answers through callbacks, and handlers wait for each in a future. aiohttp already creates a task for every
+request, so a future adds little.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple
+from typing import Any, TypeVar, TypeVarTuple
 
 import msgspec
 from aiohttp import web
 from multidict import CIMultiDict
 
+from quorate.api.http.connection import HttpConnection, ServerState
+from quorate.api.http.guard import login_problem
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, of_failure, overloaded
-from quorate.api.logins import Login
+from quorate.api.logins import WRONG, Login
+from quorate.base.errors import Forbidden
 from quorate.base.failure import Failure
 from quorate.data.keys import Key
-from quorate.data.rights import Need
+from quorate.data.rights import Need, require
 from quorate.data.session import Operation, Options, Session
 from quorate.node.users.users import Account
-
-if TYPE_CHECKING:
-    from quorate.api.http.connection import HttpConnection
-    from quorate.api.http.listener import HttpListener
 
 Result = TypeVar("Result")
 Arguments = TypeVarTuple("Arguments")
@@ -36,7 +35,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 class Call:
-    """A request that was let in, with its parameters checked."""
+    """An authenticated request, with its validated parameters."""
 
     __slots__ = (
         "connection",
@@ -53,7 +52,7 @@ class Call:
 
     def __init__(
         self,
-        server: HttpListener,
+        server: ServerState,
         connection: HttpConnection,
         request: web.BaseRequest,
         request_id: str,
@@ -67,28 +66,46 @@ class Call:
         self.request = request
         self.request_id = request_id
         self.path = path
-        """Parameters of the path, by name."""
+        """The parameters in the path, by name."""
         self.options: dict[str, Any] = {}
-        """Those parameters of the query and the header that were given, by name."""
+        """The query parameters and headers that the request has sent, by name."""
         self.need = need
-        """The right that it asks for."""
+        """The right that the route requires."""
         self.login = login
         self.document: Any = None
-        """Its body, once that was read as a document."""
+        """The decoded body, once `read_document` has read it. The audit log quotes it."""
 
     @property
     def account(self) -> Account:
-        """Whose rights it has."""
+        """The user whose rights apply to the request."""
         return self.login.account
 
     @property
     def has_conditions(self) -> bool:
-        """Can writes to its bucket have conditions? Only those to buckets without conflicts can."""
+        """True if the request's bucket supports conditional writes, which needs `conflicts=none`."""
         return self.store.bucket_properties(self.path["bucket"]).serialised
 
     @property
     def key(self) -> Key:
         return self.path["bucket"], self.path["key"]
+
+    def check_right(self, need: Need, bucket: bytes, action: str = "") -> None:
+        """Raise `Problem` if the user lacks a right to a bucket. The audit log then names `action`, or the request."""
+        try:
+            require(self.account, need, bucket)
+        except Forbidden as error:
+            action = action or f"{self.request.method} {self.request.raw_path.partition('?')[0]}"
+            self.server.logins.audit.denied(self.account.name, self.connection.address, action)
+            raise Problem("forbidden", str(error)) from None
+
+    def check_again(self) -> None:
+        """Raise `Problem` if the user was deleted, or has lost the right to this request, since it began."""
+        login = self.server.logins.renewed(self.login)
+        if login is None:
+            self.server.logins.audit.login(self.account.name, self.connection.address, WRONG.message)
+            raise login_problem(WRONG)
+        self.login = login
+        self.check_right(self.need, self.path.get("bucket", b""))
 
     async def perform(self, operation: Callable[[Session], Operation[Result]]) -> Result:
         """Run an operation of the data layer with this call's rights and options. Raises a `Problem` if it fails."""
@@ -101,7 +118,8 @@ class Call:
         return result
 
     def hold(self, size: int) -> None:
-        """Count `size` more bytes as held for this call until it ends; raises a `Problem` if there is no room."""
+        """Count `size` more bytes in the clients' memory until the request ends. Raises `Problem` if there is no
+        room."""
         if not self.connection.hold(size):
             raise overloaded(NO_ROOM, NO_ROOM_RETRY_MS)
 
@@ -112,11 +130,11 @@ Handler = Callable[[Call], Awaitable[web.StreamResponse]]
 async def answer_of(
     operation: Callable[[*Arguments, Callable[[Result], None]], None], *arguments: *Arguments
 ) -> Result:
-    """What `operation` hands to the callback that is its last argument."""
+    """Call `operation` with a callback as its last argument, and return the result that the callback receives."""
     future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
 
     def reply(result: Result) -> None:
-        # The client may have gone, and the future with it.
+        # The future is cancelled if the client has disconnected.
         if not future.done():
             future.set_result(result)
 
@@ -129,7 +147,8 @@ async def ask(
     *arguments: *Arguments,
     refused: str = "bad-request",
 ) -> Result:
-    """What the store answers; raises the `Problem` that stands for a failure (see `problems.of_failure`)."""
+    """Like `answer_of`, but a `Failure` is raised as a `Problem`. `refused` is the problem's kind if the caller is at
+    fault."""
     result = await answer_of(operation, *arguments)
     if isinstance(result, Failure):
         raise of_failure(result, refused)
@@ -145,7 +164,7 @@ def problem_answer(problem: Problem, request_id: str) -> web.Response:
 
 
 def json_answer(document: Any, status: int = 200) -> web.Response:
-    """An answer with the JSON of `document` (anything that msgspec encodes)."""
+    """A response with `document` as JSON."""
     return web.Response(body=_encode(document), status=status, headers=json_headers())
 
 

@@ -1,12 +1,31 @@
-"""The state of the cluster, to look at: as the commands of the terminal show it."""
+"""Handlers that report the state and activity of the cluster, and that inject faults into nodes of `quorate up`."""
 
 from __future__ import annotations
 
+from typing import Any, cast
+
+import msgspec
 from aiohttp import web
 
-from quorate.api.http.call import Call, ask, json_answer
+from quorate.api.arguments import integer_option
+from quorate.api.http.bodies import read_document
+from quorate.api.http.call import Call, answer_of, ask, json_answer
+from quorate.api.http.parameters import Parameter
+from quorate.api.http.problems import Problem
 from quorate.dynamo.ring.metadata import read_ring
+from quorate.node.reports.activity import Activity
 from quorate.node.reports.documents import RingDocument, hints_document
+from quorate.node.reports.local_control import LocalAction, LocalNodes, LocalRefusal
+
+_UNIX_MS_MAX = 1 << 53
+SINCE_MS = Parameter(
+    "since_ms",
+    "query",
+    "Only figures and events from this Unix time on, in milliseconds.",
+    {"type": "integer", "minimum": 0, "maximum": _UNIX_MS_MAX},
+    integer_option("since_ms", 0, _UNIX_MS_MAX, wording=""),
+)
+_LOCAL_PROBLEMS = {"unknown": "not-found", "refused": "refused", "unavailable": "unavailable"}
 
 
 async def get_cluster(call: Call) -> web.StreamResponse:
@@ -42,3 +61,45 @@ async def get_hints(call: Call) -> web.StreamResponse:
 
 async def get_where(call: Call) -> web.StreamResponse:
     return json_answer((await ask(call.store.where, call.path["bucket"], call.path["key"])).document)
+
+
+async def get_top(call: Call) -> web.StreamResponse:
+    return json_answer(await answer_of(_activity(call).top))
+
+
+async def get_history(call: Call) -> web.StreamResponse:
+    return json_answer(await answer_of(_activity(call).history, call.options.get("since_ms", 0)))
+
+
+def _activity(call: Call) -> Activity:
+    if call.server.activity is None:
+        raise Problem("unavailable", "this server does not record its activity", {"Retry-After": "1"})
+    return call.server.activity
+
+
+class EmptyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An empty body. The path names the action."""
+
+
+async def get_local(call: Call) -> web.StreamResponse:
+    control = call.server.local
+    if control is None:
+        return json_answer(LocalNodes([]))
+    return json_answer(await _local_answer(control.nodes))
+
+
+async def act_locally(call: Call) -> web.StreamResponse:
+    await read_document(call, EmptyRequest)
+    control = call.server.local
+    if control is None:
+        raise Problem("not-found", "only nodes that were started by `quorate up` support this")
+    action = cast(LocalAction, call.path["action"])
+    return json_answer(await _local_answer(control.act, call.path["node"], action))
+
+
+async def _local_answer(operation: Any, *arguments: Any) -> LocalNodes:
+    result: LocalNodes | LocalRefusal = await answer_of(operation, *arguments)
+    if isinstance(result, LocalRefusal):
+        headers = {"Retry-After": "1"} if result.kind == "unavailable" else {}
+        raise Problem(_LOCAL_PROBLEMS[result.kind], result.message, headers)
+    return result

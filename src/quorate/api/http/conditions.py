@@ -1,10 +1,10 @@
-"""Conditional writes (RFC 9110, §13), in `conflicts=none` buckets.
+"""Conditional writes (RFC 9110, §13), which only `conflicts=none` buckets support.
 
-There, a value's entity tag is its context in quotes. The store checks one condition for each write: present, absent,
-or unchanged. So the first attempt uses one that implies the request's conditions. If it fails, they are evaluated on
-the value that the store returns, and the next attempt needs that value to be unchanged.
+In such a bucket, a value's entity tag is its context in quotes. The store checks one condition for each write: present,
+absent or unchanged. So the first attempt uses one that implies the request's conditions. If that fails, the conditions
+are evaluated on the value that the store returns, and the next attempt requires that value to be unchanged.
 
-A write whose conditions are not met gets 412 with the current value, which saves the client a read.
+A write whose conditions are not met gets a 412 with the current value, which saves the client a read.
 """
 
 from __future__ import annotations
@@ -15,10 +15,11 @@ from typing import Final
 from aiohttp import web
 from multidict import CIMultiDict
 
+from quorate.api.http.bodies import send
 from quorate.api.http.call import Call
 from quorate.api.http.preconditions import Tags, is_unchanged
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, overloaded
-from quorate.api.http.siblings import documents_of, send
+from quorate.api.http.siblings import documents_of
 from quorate.base.errors import CallerError
 from quorate.data import paged_reads
 from quorate.data.typed_values import siblings_of
@@ -33,13 +34,13 @@ ATTEMPTS_MAX: Final = 8
 
 
 def is_conditional(call: Call) -> bool:
-    """Raises a `Problem` if the write has conditions that cannot be checked."""
+    """True if the write has a condition. Raises `Problem` if its conditions cannot be checked."""
     options = call.options
     if all(options.get(name) is None for name in CONDITIONS):
         return False
     if "Quorate-Context" in options:
         _refuse("a write has either Quorate-Context or If-… conditions; send one of them")
-    if not call.has_conditions and call.store.serves:  # Else the store refuses the write as unavailable.
+    if not call.has_conditions and call.store.serves:  # A node that is not serving reports that instead.
         _refuse(needs_serialised(call.path["bucket"]))
     if all(name in options for name in ("If-Match", "If-None-Match", "Quorate-Operation")):
         _refuse("a write with Quorate-Operation has either If-Match or If-None-Match; send one of them")
@@ -47,7 +48,8 @@ def is_conditional(call: Call) -> bool:
 
 
 async def write_if_met(call: Call, write: Callable[[int, Context | None], Awaitable[PutResult]]) -> PutResult:
-    """Call `write` with a condition and its context. If the result is not `done`, it has the key's value."""
+    """Call `write` with a condition and its context. If the result is not `done`, its `before` is the key's current
+    value."""
     match: Tags | None = call.options.get("If-Match")
     result = None
     if match is None:
@@ -71,7 +73,7 @@ async def write_if_met(call: Call, write: Callable[[int, Context | None], Awaita
 async def _write_if_match(
     match: Tags, write: Callable[[int, Context | None], Awaitable[PutResult]]
 ) -> PutResult | None:
-    """Try the first tag that is a context of this key. None if there is none."""
+    """Write if the key is unchanged since the first tag that is a valid context for it. Returns None if no tag is."""
     if match.wildcard:
         return await write(IF_PRESENT, None)
     for tag in match.strong:
@@ -95,7 +97,7 @@ def _are_met(call: Call, found: GetResult) -> bool:
 
 
 def refuse_ignored_fields(call: Call) -> None:
-    """Raise a `Problem` if a change has a header field that would limit it, but that its route does not evaluate."""
+    """Raise `Problem` if a write has a condition or a range that its route would silently ignore."""
     headers = call.request.headers
     if "Content-Range" in headers:
         detail = "partial writes (Content-Range) are not supported; send the whole value"
@@ -110,7 +112,7 @@ def _refuse(detail: str) -> None:
 
 
 async def unmet(call: Call, before: GetResult) -> web.StreamResponse:
-    """The answer to a write that was not done, since the key holds `before`."""
+    """The 412 response to a write whose condition is not met. It includes the key's current value, `before`."""
     token, siblings = encode_context(before.context), siblings_of(before)
     problem = Problem(
         "condition-not-met",

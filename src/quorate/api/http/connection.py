@@ -1,38 +1,49 @@
-"""One client's HTTP connection: the library's protocol object, with the limits of the client port.
+"""HTTP connections, and the state that all connections of a node share.
 
-The library parses and answers one request after the other. What it does not bound is bounded here:
+aiohttp parses and answers one request after another. This module adds the limits that it lacks:
 
-- the head of a request, request line and fields together, before it is complete (the library bounds each field);
-- the time that a head, a body, or the reading of an answer may take: a half-sent request, or an answer that is not
-  read, must go on by `COMMAND_PROGRESS_BYTES_MIN` in each `COMMAND_TIMEOUT_MS` (slow loris);
-- the time until a client has authenticated, if it has to.
+- The size of a request's whole head, while it is arriving. aiohttp limits only each field.
+- Slow clients. A body must advance by `COMMAND_PROGRESS_BYTES_MIN` in each `COMMAND_TIMEOUT_MS`, and a head or an
+  unread response may wait for that long.
+- The time until a client has authenticated.
 
-As on the client port no connection has a timer; the server looks at all of them now and then (`overdue`). A client that
-is too slow is cut off without an answer: it would not be reading one.
+Connections have no timers. The server checks all of them periodically (`overdue`), and closes slow ones without a
+response. The usual requests of DynamoDB's clients bypass aiohttp (`direct`).
 
-The usual requests of DynamoDB's clients bypass the library (`direct`).
-
-`_waiter` and `_messages` are the library's own. That a connection is between two requests (it waits, and nothing is
-queued) cannot be learned otherwise; a test holds us to what they mean.
+`_waiter` and `_messages` are private to aiohttp, but are the only way to tell that a connection is between requests. A
+test checks that they still mean this.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING, Any
+import random
+import secrets
+from collections.abc import Callable, Mapping, Sequence
+from types import MappingProxyType
+from typing import Any, Protocol, cast
 
 from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
+from multidict import MultiMapping
 
+from quorate.api.audit import Audit
 from quorate.api.http import direct
+from quorate.api.http.guard import Guard
 from quorate.api.http.heads import head_too_large
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, raw_answer
-from quorate.api.logins import Login
+from quorate.api.logins import Login, Logins
+from quorate.api.timeouts import Timeouts
+from quorate.api.tls import lacks_certificate, take_in_more
 from quorate.base import limits
-
-if TYPE_CHECKING:
-    from quorate.api.http.listener import HttpListener
+from quorate.base.admission.client_memory import ClientMemory
+from quorate.base.ports import Clock, Scheduler
+from quorate.data.database import Database
+from quorate.node.reports.activity import Activity
+from quorate.node.reports.command_log import CommandLog
+from quorate.node.reports.local_control import LocalControl
+from quorate.node.store import Store
 
 _END_OF_HEAD = b"\r\n\r\n"
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -40,7 +51,7 @@ log = logging.getLogger("quorate.http")
 
 
 class HttpConnection(web.RequestHandler):
-    """The protocol object of one client."""
+    """The asyncio protocol of one client's connection."""
 
     __slots__ = (
         "_body_since_ms",
@@ -63,14 +74,14 @@ class HttpConnection(web.RequestHandler):
         "login",
     )
 
-    def __init__(self, server: HttpListener, **options: Any) -> None:
-        super().__init__(server, **options)
+    def __init__(self, server: ServerState, **options: Any) -> None:
+        super().__init__(cast(web.Server, server), **options)
         self._server = server
         self.login: Login | None = None
-        """Of the latest request that was let in."""
+        """The user of the latest request that was authenticated."""
         self.address = ""
         self.head_bytes = 0
-        """Of a request whose head is not complete."""
+        """The bytes received so far of a head that is not complete."""
         self._head_tail = b""
         self._connected_ms = self._received_ms = server.now_ms
         self._head_since_ms = 0.0
@@ -78,16 +89,18 @@ class HttpConnection(web.RequestHandler):
         self._writing_since_ms: float | None = None
         self._progress_bytes = 0
         self._untaken: bytes | None = b""
-        """What has arrived, and belongs to no `direct` request yet. None: the library has the connection."""
+        """Received bytes that no `direct` request has consumed yet. It is None once aiohttp has taken over the
+        connection."""
         self._direct_head: direct.Head | None = None
-        """Of the request in `_untaken`, while its body is arriving."""
+        """The head of the request in `_untaken`, while its body is arriving."""
         self._is_answering = self._is_closing = False
         self._has_had_request = False
-        """Until the library gets one, its task may not have started, and so has no `_waiter`."""
+        """True once aiohttp has had a request. Before that, its task may not have started, and so has no `_waiter`."""
         self._request_bytes = self._unsent_bytes = 0
-        """What counts in the clients' memory: for the running request, and for a direct reply that has not left."""
+        """The bytes that count in the clients' memory: those of the running request, and those of an unsent direct
+        response."""
 
-    # From the loop.
+    # Called by the event loop.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -116,7 +129,7 @@ class HttpConnection(web.RequestHandler):
             self.transport.pause_reading()
 
     def _take(self, data: bytes) -> None:
-        """Answer the request in `data` directly, or wait for its body, or hand the connection to the library."""
+        """Answer the request in `data` directly, or wait for its body, or hand the connection over to aiohttp."""
         head = self._direct_head or direct.head_of(data)
         endpoint = head and self._server.dynamodb()
         if head is None or endpoint is None or len(data) > head.total_size or self._writing_since_ms is not None:
@@ -130,7 +143,7 @@ class HttpConnection(web.RequestHandler):
             endpoint.answer_directly(self, head.headers, data[head.size :])
 
     def send_directly(self, status: int, fields: str, body: bytes, closes: bool) -> None:
-        """End the request that `answer_directly` was given. What it holds counts until the reply has left."""
+        """Send the response to a direct request. Its memory stays counted until the transport has sent it."""
         transport, server = self.transport, self._server
         if transport is None:
             self.release()
@@ -142,7 +155,7 @@ class HttpConnection(web.RequestHandler):
         self._is_answering = False
         if closes:
             self.force_close()
-        elif self._untaken:  # The client does not wait for replies.
+        elif self._untaken:  # The client has pipelined another request.
             data, self._untaken = self._untaken, None
             transport.resume_reading()
             self._pass_on(data)
@@ -160,7 +173,7 @@ class HttpConnection(web.RequestHandler):
             self._progress_bytes = len(data)
         room = limits.HTTP_HEAD_BYTES_MAX - self.head_bytes
         self.head_bytes += len(data)
-        # What is too long is not even parsed. The mark of the head's end may have come in two parts.
+        # Refuse an oversized head without parsing it. The empty line that ends a head may be split between two reads.
         if len(data) > room and _END_OF_HEAD not in self._head_tail + data[: max(room, 0)]:
             self._end_with(head_too_large())
             return
@@ -181,7 +194,7 @@ class HttpConnection(web.RequestHandler):
         if self._unsent_bytes:
             self._count(self._request_bytes, 0)
 
-    # From the library.
+    # Called by aiohttp.
 
     def handle_error(
         self,
@@ -190,9 +203,9 @@ class HttpConnection(web.RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """The answer to what could not be parsed. Our own handlers let no exception out."""
+        """Build the response to a request that aiohttp could not parse. Exceptions of handlers never get here."""
         if isinstance(exc, ConnectionError):
-            # The client has gone; nobody reads this.
+            # The client has disconnected, so this response is never read.
             problem = Problem("bad-request", "the connection was lost")
         elif isinstance(exc, LineTooLong) or (message or "").startswith("Too many headers"):
             problem = head_too_large()
@@ -208,15 +221,16 @@ class HttpConnection(web.RequestHandler):
         response.force_close()
         return response
 
-    # For bodies, and the server.
+    # Called by handlers and the server.
 
     def between_requests(self) -> bool:
-        """Does this connection wait for a request, or for the rest of one's head?"""
+        """True if the connection is waiting for a request, or for the rest of a request's head."""
         waits = self._waiter is not None or not self._has_had_request
         return waits and not (self._messages or self._is_answering or self._direct_head)
 
     def hold(self, size: int) -> bool:
-        """Count `size` more bytes (or fewer, if negative) for the running request. False: there is no room for them."""
+        """Count `size` more bytes (fewer, if negative) for the running request. Returns False if there is no room for
+        them."""
         before = self._request_bytes
         if self._count(before + size, self._unsent_bytes):
             return True
@@ -225,7 +239,7 @@ class HttpConnection(web.RequestHandler):
         return False
 
     def release(self) -> None:
-        """The running request holds nothing any more."""
+        """Stop counting the memory of the running request."""
         if self._request_bytes:
             self._count(0, self._unsent_bytes)
 
@@ -239,7 +253,7 @@ class HttpConnection(web.RequestHandler):
         return self.transport is not None and self.transport.get_extra_info("sslcontext") is not None
 
     def write_continue(self) -> None:
-        """Let a client send its body that asked whether it may."""
+        """Send `100 Continue` to a client that waits for it before sending its body."""
         if self.transport is not None:
             self.transport.write(_CONTINUE)
 
@@ -250,7 +264,7 @@ class HttpConnection(web.RequestHandler):
         self._body_since_ms = None
 
     def overdue(self, now_ms: float) -> bool:
-        """Has this client used up one of its time limits? (Monotonic milliseconds.)"""
+        """True if the client has exceeded one of its time limits. `now_ms` is monotonic time."""
         timeouts = self._server.timeouts
         if self._writing_since_ms is not None:
             return now_ms - self._writing_since_ms > timeouts.request_ms
@@ -270,12 +284,12 @@ class HttpConnection(web.RequestHandler):
         return now_ms - self._received_ms > timeouts.idle_ms
 
     def give_way(self) -> None:
-        """Close immediately: the memory is needed."""
+        """Close the connection immediately, because other clients need its memory."""
         self._server.store.count("clients_closed_for_memory")
         self.abort()
 
     def abort(self) -> None:
-        """Close at once; what has not left is lost."""
+        """Close the connection immediately, and discard unsent data."""
         transport = self.transport
         self.force_close()
         if transport is not None:
@@ -285,3 +299,125 @@ class HttpConnection(web.RequestHandler):
         if self.transport is not None:
             self.transport.write(raw_answer(problem, self._server.next_request_id()))
         self.force_close()
+
+
+class Asset(Protocol):
+    """One file of the dashboard."""
+
+    @property
+    def body(self) -> bytes: ...
+
+    @property
+    def content_type(self) -> str: ...
+
+    @property
+    def etag(self) -> str: ...
+
+
+class DynamoDbEndpoint(Protocol):
+    """The interface of `api.dynamodb.endpoint.Endpoint`, which is imported only when it is needed."""
+
+    async def answer(
+        self, connection: HttpConnection, request: web.BaseRequest, request_id: str
+    ) -> web.StreamResponse: ...
+
+    def answer_directly(self, connection: HttpConnection, headers: MultiMapping[str], body: bytes) -> None: ...
+
+    def keep_up(self) -> None: ...
+
+
+class ServerState:
+    """The state that all connections and handlers of a node share. `server.HttpServer` adds the handling of requests.
+
+    `addresses` and `names` are as for `Guard`. Without `logins`, clients need `password`, unless that is None too.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        clock: Clock,
+        scheduler: Scheduler,
+        password: str | None,
+        *,
+        addresses: Sequence[str] = (),
+        names: Sequence[str] = (),
+        local: LocalControl | None = None,
+        assets: Mapping[str, Asset] = MappingProxyType({}),
+        value_bytes_max: int = limits.VALUE_BYTES_MAX_DEFAULT,
+        connections_max: int = limits.HTTP_CONNECTIONS_MAX,
+        timeouts: Timeouts | None = None,
+        memory: ClientMemory | None = None,
+        logins: Logins | None = None,
+    ) -> None:
+        self.store = store
+        self.clock = clock
+        self.logins = logins or Logins(clock, scheduler, password, Audit(scheduler, store.count))
+        self.guard = Guard(addresses, names, protected=self.logins.initial is None)
+        self.value_bytes_max = value_bytes_max
+        self.timeouts = timeouts or Timeouts()
+        self.assets = assets
+        self.local = local  # Set if `quorate up` has started this node.
+        self.now_ms = clock.monotonic_ms()  # Monotonic time at the last check for overdue connections.
+        self.clients: dict[HttpConnection, None] = {}  # All connections, oldest first.
+        self._strangers: dict[HttpConnection, None] = {}  # Connections without an authenticated request yet.
+        self.memory = memory or ClientMemory(clock)
+        self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
+        self.held_bytes = 0  # The memory that all running requests have reserved.
+        self.closing = False
+        self.metrics: Callable[[], tuple[str, bytes]] = lambda: ("text/plain; charset=utf-8", b"")
+        """Returns the content type and the body for /metrics."""
+        self.on_empty: Callable[[], None] = lambda: None  # Called when the last connection has closed.
+        self.command_log = CommandLog()
+        self.activity: Activity | None = None  # None in tests, and while the node is joining.
+        self._connections_max = connections_max
+        self._id_prefix = secrets.token_hex(4)
+        self._requests = 0
+
+    def dynamodb(self) -> DynamoDbEndpoint | None:
+        """The endpoint for DynamoDB's requests, or None while the node is joining."""
+        raise NotImplementedError
+
+    def admit(self, connection: HttpConnection) -> bool:
+        """Register a new connection, or return False. At the limit, the oldest unauthenticated connection is closed to
+        make room."""
+        if self.closing:
+            return False
+        if len(self.clients) >= self._connections_max:
+            if not self._strangers:
+                return False
+            oldest = next(iter(self._strangers))
+            self.forget(oldest)
+            oldest.abort()
+            self.store.count("strangers_dropped")
+        self.clients[connection] = self._strangers[connection] = None
+        connection.login = self.logins.initial
+        return True
+
+    def forget(self, connection: HttpConnection) -> None:
+        self._strangers.pop(connection, None)
+        if connection in self.clients:
+            del self.clients[connection]
+            if not self.clients:
+                self.on_empty()
+
+    def check_certificate(self, connection: HttpConnection) -> None:
+        if connection.transport is not None and lacks_certificate(connection.transport):
+            raise Problem("certificate-required", "connect with a certificate from a CA in tls_client_ca", close=True)
+
+    def welcome(self, connection: HttpConnection, login: Login) -> None:
+        """Record that a request on this connection was authenticated as `login`."""
+        if connection in self._strangers:
+            del self._strangers[connection]
+            take_in_more(connection.transport)
+        if login != connection.login:  # The user or the password has changed.
+            connection.login = login
+            self.logins.welcome(login, connection.address)
+
+    def log_slow(self, method: str, target: str, address: str, duration_ms: float) -> None:
+        arguments, log = [part.encode(errors="backslashreplace") for part in ("HTTP", method, target)], self.command_log
+        log.add(log.usage("http", False), arguments, duration_ms, self.clock.wall_ms(), address, b"")
+
+    def next_request_id(self) -> str:
+        """A new request id: a random 32-bit prefix for this process, and a counter."""
+        self._requests += 1
+        return f"{self._id_prefix}-{self._requests:x}"

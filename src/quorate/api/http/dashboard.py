@@ -1,17 +1,13 @@
-"""/ui/: the files of the dashboard, which the assembly hands in.
+"""Serves the dashboard's files under /ui/.
 
-The page may load what this node serves and nothing else, and may not be framed; so even if some text from the store
-were taken for markup one day, it could neither run nor tell anybody.
+The page may load only what this node serves, and may not be framed. So even if stored text were ever taken for markup,
+it could neither run nor send data elsewhere.
 
-The files are plain HTML, CSS and ES modules, so the page works offline and the repository holds exactly what runs. It
-polls the public HTTP API once a second while it is visible. Rejected: a framework with a build step (hundreds of
-packages for one page); server-sent events (a connection per page, for the same status); a canvas (no text for screen
-readers).
+The files are plain HTML, CSS and ES modules without a build step, so the page works offline and the repository holds
+exactly what runs. It polls the public HTTP API once a second while it is visible.
 """
 
 from __future__ import annotations
-
-from typing import Protocol
 
 from aiohttp import web
 
@@ -31,21 +27,8 @@ _HEADERS = {
 }
 
 
-class Asset(Protocol):
-    """One file of the page."""
-
-    @property
-    def body(self) -> bytes: ...
-
-    @property
-    def content_type(self) -> str: ...
-
-    @property
-    def etag(self) -> str: ...
-
-
 async def go_to_page(call: Call) -> web.StreamResponse:
-    """Where people look first, or who leaves out the slash."""
+    """Redirect `/` and `/ui` to the dashboard."""
     return web.Response(status=308, text="see /ui/\n", headers={"Location": "/ui/", "Cache-Control": "no-cache"})
 
 

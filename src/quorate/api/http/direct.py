@@ -1,8 +1,9 @@
-"""Reads and answers the usual requests of DynamoDB's clients without the HTTP library, which costs more than a get.
+"""Parses and answers the usual requests of DynamoDB's clients without aiohttp, whose overhead exceeds the cost of a
+get.
 
-It takes only a small `POST /` in a strict form, whose head arrives in one piece. The first request of any other form
-hands its connection to the library for good. So the library starts at the beginning of a request, and it alone judges
-unusual or malformed ones.
+It accepts only a small `POST /` in a strict form, whose head arrives in one piece. The first request of any other form
+hands its connection over to aiohttp permanently. So aiohttp always starts at the beginning of a request, and handles
+all unusual or malformed ones.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from quorate.base.limits import HTTP_FIELDS_MAX, KIB
 
 HEAD_BYTES_MAX: Final = 4 * KIB
 BODY_BYTES_MAX: Final = 12 * KIB
-"""Together they are no more than the head that any client may send."""
+"""Both limits together do not exceed the size of the head that any client may send."""
 
 _LINE: Final = "POST / HTTP/1.1\r\n"
 _HEAD: Final = re.compile(rb"POST / HTTP/1\.1\r\n(?:[A-Za-z0-9-]++: [ -~]*+\r\n){1,%d}+\r\n" % (HTTP_FIELDS_MAX // 2))
@@ -33,11 +34,11 @@ class Head(NamedTuple):
     headers: CIMultiDict[str]
     size: int
     total_size: int
-    """With the body."""
+    """The size of the head and the body together."""
 
 
 def head_of(data: bytes) -> Head | None:
-    """Of the request with which `data` begins. None: it is for the library."""
+    """Parse the head at the beginning of `data`. Returns None if the request is one for aiohttp."""
     match = _HEAD.match(data, 0, HEAD_BYTES_MAX)
     if match is None:
         return None
@@ -59,7 +60,7 @@ def _are_usual(names: tuple[str, ...], count: int) -> bool:
 
 
 def response(status: int, fields: str, body: bytes, now_ms: int, closes: bool) -> bytes:
-    """`fields`: lines of the head, each with its end."""
+    """Encode a whole response. `fields` are further header lines, each ending in CRLF."""
     head = f"{_beginning(status, now_ms // 1000, closes)}{fields}Content-Length: {len(body)}\r\n\r\n"
     return head.encode() + body
 

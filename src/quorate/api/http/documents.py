@@ -1,9 +1,7 @@
-"""The JSON documents of requests and answers, as types: what is read is checked by them, and the OpenAPI document is
-made of them. Those in which the cluster tells of itself are in `node.reports.documents`.
+"""The JSON documents of requests and responses. These types validate requests, and generate the OpenAPI document.
 
-Names of buckets and keys are bytes. In JSON they are strings where they are UTF-8, and `{"base64": …}` where not: the
-usual case stays easy to read, and the rest is exact. (Escaping as in URLs was rejected: every reader would have to
-undo it, and those who forgot would not notice until a key had a percent sign.)
+Bucket names and keys are bytes. In JSON they are strings if they are valid UTF-8, and `{"base64": …}` otherwise. So the
+usual case is easy to read, and no reader has to undo an escaping.
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ from quorate.dynamo.ring.buckets import TTL_S_MAX, BucketProperties, Conflicts, 
 from quorate.node.membership.plans.losses import Loss
 
 NAME_LENGTH_MAX = 256
-"""Of a name or an id by which a member is called."""
+"""The limit on the name or id with which a request refers to a member."""
 WEIGHT_MAX = 1_000
 
 NodeName = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_LENGTH_MAX)]
@@ -31,7 +29,7 @@ Weight = Annotated[int, msgspec.Meta(ge=1, le=WEIGHT_MAX)]
 
 
 def timestamp(unix_ms: int) -> str:
-    """A time in RFC 3339, to the millisecond."""
+    """Format a time as in RFC 3339, with milliseconds."""
     moment = datetime.fromtimestamp(unix_ms / 1000, UTC)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
@@ -46,11 +44,15 @@ Name = str | Base64
 
 
 def name_of(raw: bytes) -> Name:
-    """A bucket's name or a key, for JSON."""
+    """The JSON form of a bucket name or key."""
     try:
         return raw.decode()
     except UnicodeDecodeError:
         return Base64(raw)
+
+
+def bytes_of(name: Name) -> bytes:
+    return name.encode() if isinstance(name, str) else name.base64
 
 
 class SiblingDocument(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -61,7 +63,7 @@ class SiblingDocument(msgspec.Struct, frozen=True, omit_defaults=True):
     value: str | msgspec.UnsetType = msgspec.UNSET
     """The value, if it is UTF-8 text."""
     value_base64: bytes | msgspec.UnsetType = msgspec.UNSET
-    """The value, if it is not."""
+    """The value in base64, if it is not UTF-8 text."""
 
 
 class SiblingsDocument(msgspec.Struct, frozen=True):
@@ -76,11 +78,11 @@ class KeysDocument(msgspec.Struct, frozen=True):
 
     keys: list[Name]
     cursor: str | None
-    """Where the next page begins; null: this was the last. A page may be short or empty and have one."""
+    """The cursor of the next page, or null on the last one. A page can be short or empty and still have a cursor."""
 
 
 class RangeEntry(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A key of a range, and with `values` what it holds."""
+    """A key, with its context and siblings if the request has asked for `values`."""
 
     key: Name
     context: str | msgspec.UnsetType = msgspec.UNSET
@@ -92,7 +94,7 @@ class RangeDocument(msgspec.Struct, frozen=True):
 
     entries: list[RangeEntry]
     cursor: str | None
-    """Where the next page begins; null: this was the last. A page may be short or empty and have one."""
+    """The cursor of the next page, or null on the last one. A page can be short or empty and still have a cursor."""
 
 
 class QuorumDocument(msgspec.Struct, frozen=True):
@@ -102,7 +104,7 @@ class QuorumDocument(msgspec.Struct, frozen=True):
     r: int
     w: int
     regions: str | msgspec.UnsetType = msgspec.UNSET
-    """Only if other regions are to store it."""
+    """Present only if the change moves the bucket to other regions."""
 
 
 class BucketDocument(msgspec.Struct, frozen=True):
@@ -111,7 +113,7 @@ class BucketDocument(msgspec.Struct, frozen=True):
     bucket: Name
     properties: BucketProperties
     becomes: QuorumDocument | msgspec.UnsetType = msgspec.UNSET
-    """Only while data moves for other n, r or w: `GET /v1/cluster/transfers` says how far that is."""
+    """Present only while data moves for a new n, r or w. `GET /v1/cluster/transfers` shows the progress."""
 
 
 class DefaultsDocument(msgspec.Struct, frozen=True):
@@ -134,7 +136,7 @@ class BucketsDocument(msgspec.Struct, frozen=True):
     buckets: list[ListedBucket]
     defaults: BucketProperties
     cursor: str | msgspec.UnsetType = msgspec.UNSET
-    """Where the next page begins; absent on the last."""
+    """The cursor of the next page. It is absent on the last one."""
     incomplete: bool | msgspec.UnsetType = msgspec.UNSET
     """True if some partitions could not be counted."""
 
@@ -145,7 +147,7 @@ class BucketChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     n: Replicas | msgspec.UnsetType | None = msgspec.UNSET
     r: Replicas | msgspec.UnsetType | None = msgspec.UNSET
     w: Replicas | Literal["each"] | msgspec.UnsetType | None = msgspec.UNSET
-    """`each`, with several regions: a majority in each of them."""
+    """With several regions, `each` waits for a majority in each of them."""
     conflicts: Conflicts | msgspec.UnsetType | None = msgspec.UNSET
     ttl: Seconds | msgspec.UnsetType | None = msgspec.UNSET
     durability: Durability | msgspec.UnsetType | None = msgspec.UNSET
@@ -163,25 +165,22 @@ class IntentDocument(msgspec.Struct, frozen=True):
     ring_version: int
     warnings: list[str]
     losses: list[Loss] | msgspec.UnsetType = msgspec.UNSET
-    """Of a force: the buckets that would lose data."""
+    """For `force`, the buckets that would lose data."""
     blocked: list[str] | msgspec.UnsetType = msgspec.UNSET
-    """Of a force: why it would be refused."""
+    """For `force`, the reasons why it would be refused."""
 
 
 class HealthDocument(msgspec.Struct, frozen=True):
-    """The check passed."""
+    """The response to a health check that has passed."""
 
     status: Literal["ok"]
 
 
-# What operators ask for: without `commit` it is planned, with it done.
-
-
 class Request(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """What all operators' actions have."""
+    """An operator's action. Without `commit` it only returns a plan, and with `commit` it starts that plan."""
 
     commit: PlanId | None = None
-    """The id of the plan that the same request gave without it; then it is done."""
+    """The id of the plan that the same request returned without `commit`."""
 
 
 class JoinRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -189,23 +188,25 @@ class JoinRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True
 
     node: NodeName | msgspec.UnsetType = msgspec.UNSET
     region: Label | msgspec.UnsetType = msgspec.UNSET
-    """Instead of `node`."""
+    """A region whose candidates all join. Give either this or `node`."""
 
 
 class Loses(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request that gives up members. If transactions could remain half-applied, it needs one of these fields."""
+    """An action that gives up members' data. If transactions could remain half-applied, it needs one of these
+    fields."""
 
     delete_buckets: tuple[str, ...] = ()
     """Delete all keys of these buckets in the same step."""
     accept_partial_transactions: bool = False
-    """Keep the keys as they are."""
+    """Keep all keys, even if some transactions are half-applied."""
 
 
 class _Removal(Loses, frozen=True, forbid_unknown_fields=True, kw_only=True):
     stopped: bool = False
-    """It has stopped for good, and what only it holds is given up. Refused if it answers."""
+    """The member has stopped permanently, and data that only it holds is given up. This is refused if the member
+    answers."""
     even_if_running: bool = False
-    """With `stopped`: go on although it answers."""
+    """With `stopped`, proceed even if the member answers."""
 
 
 class LeaveRequest(_Removal, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -213,7 +214,7 @@ class LeaveRequest(_Removal, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
     node: NodeName | msgspec.UnsetType = msgspec.UNSET
     region: Label | msgspec.UnsetType = msgspec.UNSET
-    """Instead of `node`."""
+    """A region whose members all leave. Give either this or `node`."""
 
 
 class ReplaceRequest(_Removal, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -242,7 +243,7 @@ class RepairRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     """Compare this node's replicas with all others, now."""
 
     bucket: str | None = None
-    """Only this one."""
+    """Repair only this bucket."""
 
 
 class AbortRequest(Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -254,4 +255,4 @@ class ForceRequest(Loses, frozen=True, forbid_unknown_fields=True, kw_only=True)
 
     lost: Annotated[list[NodeName], msgspec.Meta(min_length=1, max_length=MEMBERS_MAX)]
     even_if_running: bool = False
-    """Also if they answer. Without this, such a request is refused."""
+    """Proceed even if the lost members answer."""

@@ -1,7 +1,8 @@
-"""Single elements of a typed value: a hash's field, a set's or sorted set's member, and the number under a key.
+"""Handlers for single elements, which the HTTP API calls *cells*: a hash's field, or a member of a set or sorted set.
+Adding to a counter is here too.
 
-Changes of different elements never conflict, so they need no context. What was added to a number may count twice if an
-unanswered request is repeated.
+Changes of different elements never conflict, so they need no context. An addition can count twice if the client repeats
+a request that got no answer.
 """
 
 from __future__ import annotations
@@ -12,10 +13,10 @@ from typing import Final
 from aiohttp import web
 from multidict import CIMultiDict
 
-from quorate.api.http.bodies import read_body
+from quorate.api.http.bodies import read_body, send
 from quorate.api.http.call import Call, Result
 from quorate.api.http.problems import Problem
-from quorate.api.http.siblings import CONTENT_TYPE_DEFAULT, SAFE_HEADERS, send
+from quorate.api.http.siblings import CONTENT_TYPE_DEFAULT, SAFE_HEADERS
 from quorate.base.numbers import NUMBER_BYTES_MAX, Number, number_of, text_of
 from quorate.data import paged_reads
 from quorate.data.lifetimes import BUCKET, expiry_after
@@ -28,7 +29,7 @@ TYPES: Final = {"hash": HASH, "set": SET, "sorted-set": SORTED_SET}
 _TEXT_TYPE: Final = "text/plain; charset=utf-8"
 
 
-async def get_cell(call: Call) -> web.StreamResponse:
+async def get_element(call: Call) -> web.StreamResponse:
     async def read(session: Session) -> tuple[bytes, Elements]:
         result = await session.get(call.key)
         if result.collection is None:
@@ -50,7 +51,7 @@ async def get_cell(call: Call) -> web.StreamResponse:
     return await _answer(call, value_of(found))
 
 
-async def put_cell(call: Call) -> web.StreamResponse:
+async def put_element(call: Call) -> web.StreamResponse:
     kind = _kind(call)
     body = await read_body(call, call.server.value_bytes_max)
     value: ElementValue = body
@@ -67,13 +68,13 @@ async def put_cell(call: Call) -> web.StreamResponse:
     return web.Response(status=204)
 
 
-async def delete_cell(call: Call) -> web.StreamResponse:
+async def delete_element(call: Call) -> web.StreamResponse:
     kind, member = _kind(call), call.path["cell"]
     await _write(call, lambda session, expiry_ms: elements.remove(session, call.key, kind, [member], expiry_ms))
     return web.Response(status=204)
 
 
-async def add_to_cell(call: Call) -> web.StreamResponse:
+async def add_to_element(call: Call) -> web.StreamResponse:
     kind = _kind(call)
     if kind == SET:
         raise Problem("bad-request", "members of a set have no number: choose ?type=hash or ?type=sorted-set")
@@ -117,7 +118,7 @@ def _number(body: bytes) -> Number:
 
 
 async def _answer(call: Call, value: ElementValue) -> web.StreamResponse:
-    """An element's value as it is, and a number as text."""
+    """Respond with an element's value. A number is sent as text."""
     body = _text_of_number(value) if isinstance(value, int | float) else value or b""
     headers = CIMultiDict(SAFE_HEADERS)
     headers["Content-Type"] = _TEXT_TYPE if _is_text(body) else CONTENT_TYPE_DEFAULT

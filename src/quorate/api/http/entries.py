@@ -1,6 +1,6 @@
-"""The calls behind the console's browser: keys with their types and sizes, a page of one key's contents, and edits.
+"""Handlers for the dashboard's key browser: keys with their types and sizes, a page of one key's contents, and edits.
 
-The key is in the query, because browsers cannot send the path segments `.` and `..`.
+The key is a query parameter, because browsers cannot send the path segments `.` and `..`.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from msgspec.structs import replace
 
 from quorate.api.arguments import content_type
 from quorate.api.http import parameters as p
-from quorate.api.http.bodies import read_document
+from quorate.api.http.bodies import read_document, send
 from quorate.api.http.call import Call, json_answer, json_headers
-from quorate.api.http.documents import Name, Seconds, SiblingDocument, name_of
+from quorate.api.http.documents import Name, Seconds, SiblingDocument, bytes_of, name_of
 from quorate.api.http.problems import Problem
-from quorate.api.http.siblings import documents_of, send
+from quorate.api.http.siblings import documents_of
 from quorate.base.errors import CallerError
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX
 from quorate.data import entries
@@ -45,7 +45,8 @@ _KINDS: Final = {"hash": HASH, "set": SET, "sorted-set": SORTED_SET}
 
 
 class EntrySummary(msgspec.Struct, frozen=True):
-    """`size_bytes` is that of `MEMORY USAGE`, and `ttl_ms` is null if the key never expires."""
+    """A key in a listing. `size_bytes` is what `MEMORY USAGE` reports, and `ttl_ms` is null if the key never
+    expires."""
 
     key: Name
     type: str
@@ -87,7 +88,7 @@ class _Edit(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="
 
 
 class SaveEdit(_Edit, frozen=True, tag="save"):
-    """Replace the values that were read with `context`, and keep the lifetime. Without a context, create the key."""
+    """Replace the values that were read with `context`, and keep the TTL. Without a context, create the key."""
 
     value: Name
     content_type: str = ""
@@ -115,7 +116,7 @@ class RemoveEdit(_Edit, frozen=True, tag="remove"):
 
 
 class AppendEdit(_Edit, frozen=True, tag="append"):
-    """Append elements to a list, or an entry with these fields and values to a stream. `exists`: as for `set`."""
+    """Append elements to a list, or an entry with these fields and values to a stream. `exists` works as for `set`."""
 
     type: Literal["list", "stream"]
     values: Annotated[list[Name], msgspec.Meta(min_length=1, max_length=1_000)]
@@ -123,7 +124,8 @@ class AppendEdit(_Edit, frozen=True, tag="append"):
 
 
 class ElementEdit(_Edit, frozen=True, tag="element"):
-    """Replace or (null) remove a list's element, if the one at `index` is still the one that was `seen`."""
+    """Replace a list's element, or remove it if `value` is null, provided that the element at `index` still equals
+    `seen`."""
 
     index: Annotated[int, msgspec.Meta(ge=0, le=1 << 40)]
     seen: Name
@@ -131,7 +133,7 @@ class ElementEdit(_Edit, frozen=True, tag="element"):
 
 
 class ExpireEdit(_Edit, frozen=True, tag="expire"):
-    """Set the seconds until the key expires; 0: never."""
+    """Set the seconds until the key expires. With 0, it never expires."""
 
     ttl: Seconds
 
@@ -141,7 +143,7 @@ class DeleteEdit(_Edit, frozen=True, tag="delete"):
 
 
 class EditRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One change of a key. Only `expire` changes its lifetime."""
+    """One change of a key. Only `expire` changes its TTL."""
 
     edit: SaveEdit | SetEdit | RemoveEdit | AppendEdit | ElementEdit | ExpireEdit | DeleteEdit
 
@@ -191,7 +193,8 @@ async def get_entry(call: Call) -> web.StreamResponse:
 
 
 def _documents_of(siblings: list[Sibling]) -> list[SiblingDocument]:
-    """A value without a content type gets none here, or saving it would store the default."""
+    """The siblings as documents. A missing content type stays empty, because saving the edit would store the
+    default."""
     pairs = zip(documents_of(siblings), siblings, strict=True)
     return [replace(document, content_type=sibling.content_type) for document, sibling in pairs]
 
@@ -213,26 +216,26 @@ async def edit_entry(call: Call) -> web.StreamResponse:
 
 
 async def _apply(session: Session, key: Key, edit: _Edit) -> bool:
-    """False if the key is not as the edit expects."""
+    """Apply an edit. Returns False if the key is not in the state that the edit expects."""
     match edit:
         case SaveEdit():
             kind = content_type(edit.content_type.encode(), "content_type")
             if is_typed(kind):
                 raise CallerError("this content type is reserved for collections")
             seen = None if edit.context is None else decode_context(edit.context)
-            return await entries.save_string(session, key, _raw(edit.value), kind, seen)
+            return await entries.save_string(session, key, bytes_of(edit.value), kind, seen)
         case ElementEdit():
             value = None if edit.value is None else _value(session, edit.value)
-            return await entries.change_element(session, key, b"%d" % edit.index, _raw(edit.seen), value)
+            return await entries.change_element(session, key, b"%d" % edit.index, bytes_of(edit.seen), value)
         case SetEdit():
             return await entries.if_key(session, key, edit.exists, partial(_set, key, edit))
         case AppendEdit():
             return await entries.if_key(session, key, edit.exists, partial(_append, key, edit))
         case RemoveEdit(type="stream"):
-            ids = [parse_id(_raw(edit.name))]
+            ids = [parse_id(bytes_of(edit.name))]
             await access.update(session, key, lambda stream: stream_entries.delete(stream, ids))
         case RemoveEdit():
-            await elements.remove(session, key, _KINDS[edit.type], [_raw(edit.name)])
+            await elements.remove(session, key, _KINDS[edit.type], [bytes_of(edit.name)])
         case ExpireEdit():
             await expiry.change(session, key, edit.ttl and session.now_ms() + 1000 * edit.ttl)
         case _:
@@ -241,11 +244,11 @@ async def _apply(session: Session, key: Key, edit: _Edit) -> bool:
 
 
 async def _set(key: Key, edit: SetEdit, session: Session) -> bool:
-    name = _raw(edit.name)
+    name = bytes_of(edit.name)
     if edit.type == "hyperloglog":
         return await entries.add_element(session, key, name, edit.exists)
     kind = _KINDS[edit.type]
-    seen = None if edit.seen is None else _raw(edit.seen)
+    seen = None if edit.seen is None else bytes_of(edit.seen)
     value = None if kind == SET else _value(session, edit.value)
     return await entries.set_member(session, key, kind, name, value, seen, edit.exists)
 
@@ -265,11 +268,7 @@ def _key(call: Call) -> Key:
     return call.path["bucket"], call.options.get("key", b"")
 
 
-def _raw(name: Name) -> bytes:
-    return name.encode() if isinstance(name, str) else name.base64
-
-
 def _value(session: Session, name: Name) -> bytes:
-    value = _raw(name)
+    value = bytes_of(name)
     session.database.check_value(value)
     return value

@@ -1,4 +1,4 @@
-"""Change feeds: page by page as JSON, or as one stream of server-sent events."""
+"""Handlers for change feeds, which are read page by page as JSON, or as a stream of server-sent events."""
 
 from __future__ import annotations
 
@@ -12,11 +12,12 @@ import msgspec
 from aiohttp import web
 
 from quorate.api.arguments import cursor
+from quorate.api.http.bodies import send
 from quorate.api.http.call import Call, ask, json_answer, json_headers
 from quorate.api.http.documents import Name, SiblingDocument, name_of
 from quorate.api.http.parameters import Parameter
 from quorate.api.http.problems import Problem
-from quorate.api.http.siblings import documents_of, send
+from quorate.api.http.siblings import documents_of
 from quorate.base.limits import HTTP_PIECE_BYTES
 from quorate.data import feeds
 from quorate.data.typed_values import siblings_of
@@ -26,9 +27,10 @@ from quorate.node.indexes.feed_protocol import POLL_MS, Repeats
 
 EVENT_STREAM: Final = "text/event-stream"
 IDLE_POLLS: Final = 50
-"""An idle stream sends its cursor after so many polls. That keeps the cursor young and the connection open."""
+"""An idle stream sends its cursor after this many polls. That keeps the cursor from expiring, and the connection
+open."""
 FAILING_MS_MAX: Final = 30_000
-"""A stream ends if its polls have failed for so long. The client may then reach a healthier node."""
+"""A stream ends if its polls have failed for this long. The client may then reach a healthier node."""
 
 CURSOR = Parameter(
     "cursor", "query", "An earlier `cursor`, or `now`. Without it, the feed begins with all keys of the bucket.",
@@ -55,7 +57,7 @@ class ChangesDocument(msgspec.Struct, frozen=True):
     changes: list[ChangeDocument]
     cursor: str
     more: bool
-    """False: the reader has caught up."""
+    """False if the reader has caught up."""
 
 
 async def turn_on(call: Call) -> web.StreamResponse:
@@ -70,7 +72,7 @@ async def get_changes(call: Call) -> web.StreamResponse:
     resumed = call.options.get(LAST_EVENT.name)
     after = resumed or call.options.get("cursor", "")
     if EVENT_STREAM in call.request.headers.get("Accept", "") and call.request.method == "GET":
-        # A browser stops reconnecting if it gets an error status.
+        # A browser stops reconnecting after an error status, so a resumed stream starts even if its first poll fails.
         first = await _poll(call, after, inf if resumed else -inf)
         return await _stream(call, first or feeds.ChangesPage([], after, False))
     page = await _page(call, after)
@@ -84,7 +86,7 @@ async def _page(call: Call, after: str) -> feeds.ChangesPage:
 
 
 async def _poll(call: Call, after: str, until_ms: float) -> feeds.ChangesPage | None:
-    """None: the poll has failed before `until_ms`, and the next one may succeed."""
+    """Read the next page. Before `until_ms`, a temporary failure returns None instead of raising."""
     try:
         return await _page(call, after)
     except Problem as problem:
@@ -115,7 +117,7 @@ async def _stream(call: Call, page: feeds.ChangesPage) -> web.StreamResponse:
                     idle = 0
                     await _write(call, response, _events(new, page.cursor))
                 await asyncio.sleep(0 if page.more else POLL_MS / 1000)
-                call.server.check_again(call)
+                call.check_again()
                 polled = await _poll(call, page.cursor, polled_ms + FAILING_MS_MAX)
                 page = polled or feeds.ChangesPage([], page.cursor, False)
                 polled_ms = clock.monotonic_ms() if polled else polled_ms
@@ -126,7 +128,8 @@ async def _stream(call: Call, page: feeds.ChangesPage) -> web.StreamResponse:
 
 
 def _events(changes: list[feeds.KeyChange], after: str) -> bytes:
-    """The cursor follows the page, so a client that loses a part of the page gets all of it again."""
+    """Encode a page as events. The cursor comes last, so a client that loses part of a page gets the whole page
+    again."""
     events = [b"data: %b\n\n" % msgspec.json.encode(_document(change)) for change in changes]
     return b"".join(events) + b"event: cursor\nid: %b\ndata: %b\n\n" % (after.encode(), after.encode())
 

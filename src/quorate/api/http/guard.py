@@ -1,17 +1,16 @@
-"""Whom to answer: the name that was asked for, the page that asks, and the credentials (`api.logins` judges them).
+"""Checks the `Host` and `Origin` of a request, and parses its credentials for `api.logins`.
 
-A browser sends requests to loopback addresses for any page that tells it to. Two checks keep such pages out, also where
-no password is set:
+A browser sends requests to loopback addresses for any web page. Two checks keep such pages out, even without a
+password:
 
-- Host: a page that makes its own name resolve to this node (DNS rebinding) sends that name. Only names that this node
-  is known by are answered; the rest get 421. An address as such cannot be rebound: loopback ones are always good, and
-  all of them if the node listens on all interfaces. A request with the password may use any name, since such a page
-  cannot have it. One without it is first refused for its name: a browser would ask its user for the password (401).
-- Origin: what changes something is refused (403) if it comes from a page that this node did not serve. There is no
-  CORS, so other pages cannot read answers either, and nothing is changed by GET.
+- Host. A page that makes its own name resolve to this node (DNS rebinding) sends that name, and gets a 421. Addresses
+  cannot be rebound, so loopback ones are always accepted, and all are if the node listens on all interfaces. A request
+  with the password may use any name. A request without it is refused for its name first, because a 401 would make the
+  browser ask its user for the password.
+- Origin. A change that comes from a page that this node did not serve gets a 403. There is no CORS, so other pages
+  cannot read responses either, and GET changes nothing.
 
-With a password every request has to bring one, as `Authorization: Basic`, or as `Bearer`: the password of the user
-`default`, or `USER:PASSWORD`.
+Credentials come as `Authorization: Basic`, or as `Bearer` with `USER:PASSWORD` or the password of the user `default`.
 """
 
 from __future__ import annotations
@@ -19,9 +18,11 @@ from __future__ import annotations
 import base64
 import binascii
 import ipaddress
+import math
 from collections.abc import Container, Iterable
 
 from quorate.api.http.problems import Problem
+from quorate.api.logins import Refusal
 from quorate.base.errors import CallerError
 from quorate.net.address import split_address
 from quorate.node.users.users import DEFAULT_USER
@@ -31,10 +32,10 @@ _HOSTS_REMEMBERED_MAX = 64
 
 
 class Guard:
-    """Decides for one node.
+    """Checks the host names and origins of one node's requests.
 
-    `addresses`: where it listens, and what others are told (host:port); `names`: other names that it is asked by;
-    `protected`: a password is needed.
+    `addresses` are those that the node listens on and advertises, as host:port. `names` are its further host names.
+    `protected` is True if clients need a password.
     """
 
     def __init__(self, addresses: Iterable[str], names: Iterable[str], protected: bool) -> None:
@@ -44,10 +45,10 @@ class Guard:
         self.set_names(names)
 
     def set_names(self, names: Iterable[str]) -> None:
-        """Be known by these names, besides the addresses."""
+        """Accept these host names, in addition to the node's addresses."""
         self._names = frozenset(host.lower().rstrip(".") for host in (*self._hosts, *names, "localhost"))
         self._remembered: set[str] = set()
-        """Host headers that were found good. Clients send few different ones."""
+        """A cache of accepted Host headers. Clients send only a few different ones."""
 
     def check_host(self, host: str | None) -> None:
         """Raise a `Problem` unless `host`, the Host header, names this node."""
@@ -78,7 +79,7 @@ class Guard:
         return self._any_address or address.is_loopback or str(address) in self._names
 
     def check_origin(self, origin: str | None, host: str) -> None:
-        """Raise a `Problem` if a page of another origin asks for a change. Programs send no Origin."""
+        """Raise `Problem` if the request comes from a web page of another origin. Only browsers send `Origin`."""
         if origin is None:
             return
         scheme, separator, netloc = origin.lower().partition("://")
@@ -87,7 +88,7 @@ class Guard:
 
 
 def _name_of(host: str) -> str:
-    """The host in a Host header, without port and brackets, in small letters."""
+    """The host in a Host header, in lower case and without port and brackets."""
     try:
         name = split_address(host)[0]
     except CallerError:
@@ -103,7 +104,7 @@ def _is_unspecified(host: str) -> bool:
 
 
 def credentials_in(authorization: str, users: Container[str]) -> tuple[bytes, bytes] | None:
-    """(user, password) in the header Authorization; None if it has none that could be right."""
+    """The user and password in an `Authorization` header, or None if it is missing or malformed."""
     scheme, _, credentials = authorization.partition(" ")
     credentials = credentials.strip()
     match scheme.lower():
@@ -119,3 +120,11 @@ def credentials_in(authorization: str, users: Container[str]) -> tuple[bytes, by
                 return None
             return (name or DEFAULT_USER.encode(), given) if colon else None
     return None
+
+
+def login_problem(refusal: Refusal) -> Problem:
+    if refusal.retry_after_ms:
+        headers = {"Retry-After": str(math.ceil(refusal.retry_after_ms / 1000))}
+        return Problem("too-many-logins", f"{refusal.message}; try again later", headers, close=True)
+    advice = "send Authorization: Basic, or Bearer PASSWORD for the user default"
+    return Problem("authentication-required", f"{refusal.message}; {advice}", CHALLENGE, close=True)

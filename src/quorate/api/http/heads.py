@@ -1,4 +1,4 @@
-"""What the HTTP library leaves to its users in the head of a request: the size of the whole, and the absolute form."""
+"""Two checks of a request's head that aiohttp omits: its total size, and a target in absolute form."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _FIELD_BYTES: Final = len(":\r\n")
 
 
 def in_origin_form(message: RawRequestMessage) -> RawRequestMessage:
-    """A target may be a whole URL, whose host then replaces the header Host (RFC 9112, section 3.2.2)."""
+    """If the request's target is a whole URL, move its host into the Host header (RFC 9112, section 3.2.2)."""
     match = None if message.path.startswith("/") else _ABSOLUTE.fullmatch(message.path)
     if match is None:
         return message
@@ -28,7 +28,7 @@ def in_origin_form(message: RawRequestMessage) -> RawRequestMessage:
 
 
 def check_size(request: web.BaseRequest) -> None:
-    """Raise a `Problem` if the head is too large. The connection cannot measure those of pipelined requests."""
+    """Raise `Problem` if the head is too large. `HttpConnection` cannot measure the heads of pipelined requests."""
     size = len(request.method) + len(request.raw_path) + _LINE_BYTES
     for name, value in request.raw_headers:
         size += len(name) + len(value) + _FIELD_BYTES

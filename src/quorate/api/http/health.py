@@ -1,8 +1,8 @@
-"""/healthz and /readyz: for whoever restarts nodes, and whoever spreads load over them.
+"""Handlers for monitoring: liveness, readiness and metrics.
 
-They are answered without a password and by whatever name the node is asked for, for a probe knows neither. Liveness
-says that the loop turns: a fenced node is alive, and restarting it would not mend its disk. Readiness says whether
-clients should use this node (`node.reports.readiness`).
+/healthz and /readyz need no password and accept any host name, because probes know neither. Liveness shows only that
+the event loop runs: a node in read-only mode is alive, since a restart would not repair its disk. Readiness shows
+whether clients should use this node.
 """
 
 from __future__ import annotations
@@ -23,6 +23,12 @@ async def healthz(call: Call) -> web.StreamResponse:
 async def readyz(call: Call) -> web.StreamResponse:
     lacking = "this node is stopping" if call.server.closing else call.store.lacking()
     if lacking:
-        # Not raised: that is logged, and a probe asks all the time.
+        # Return the problem instead of raising it, which would log every probe.
         return problem_answer(Problem("unavailable", lacking, {"Retry-After": "1"}), call.request_id)
     return json_answer(_WELL)
+
+
+async def get_metrics(call: Call) -> web.StreamResponse:
+    content_type, text = call.server.metrics()
+    headers = {"Content-Type": content_type, "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+    return web.Response(body=text, headers=headers)

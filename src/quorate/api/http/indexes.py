@@ -1,4 +1,4 @@
-"""Secondary indexes: declaring them, and querying them page by page."""
+"""Handlers that create, drop and query secondary indexes."""
 
 from __future__ import annotations
 
@@ -7,14 +7,12 @@ from functools import partial
 import msgspec
 from aiohttp import web
 
-from quorate.api.http.bodies import read_document
+from quorate.api.http.bodies import read_document, send
+from quorate.api.http.buckets import entries_of
 from quorate.api.http.call import Call, ask, json_answer, json_headers
-from quorate.api.http.documents import RangeEntry, name_of
+from quorate.api.http.documents import RangeEntry
 from quorate.api.http.parameters import Parameter
-from quorate.api.http.siblings import documents_of, send
 from quorate.data import indexes
-from quorate.data.typed_values import siblings_of
-from quorate.dynamo.versions.context import encode_context
 from quorate.node.indexes.declarations import NAME_CHARACTERS_MAX, Index, IndexChange, IndexType
 
 INDEX = Parameter(
@@ -29,7 +27,7 @@ CONDITIONS = (
 
 
 class IndexRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What to index."""
+    """The field to index, and its type."""
 
     field: str
     """A hash's field, or a field of a JSON object. In JSON, dots lead into nested objects."""
@@ -41,7 +39,7 @@ class QueryDocument(msgspec.Struct, frozen=True):
 
     entries: list[RangeEntry]
     cursor: str | None
-    """Where the next page begins; null: this was the last. A page may be short or empty and have one."""
+    """The cursor of the next page, or null on the last one. A page can be short or empty and still have a cursor."""
 
 
 async def list_indexes(call: Call) -> web.StreamResponse:
@@ -75,10 +73,5 @@ async def query_index(call: Call) -> web.StreamResponse:
         options.get("values", False),
     )
     page = await call.perform(partial(indexes.query, node=call.store, request=request))
-    entries = [RangeEntry(name_of(key)) for key in page.keys]
-    if request.values:
-        entries = [
-            RangeEntry(name_of(key), encode_context(result.context), documents_of(siblings_of(result)))
-            for key, result in zip(page.keys, page.results, strict=True)
-        ]
+    entries = entries_of(page, request.values)
     return await send(call, 200, json_headers(), msgspec.json.encode(QueryDocument(entries, page.cursor or None)))

@@ -1,14 +1,13 @@
-"""The OpenAPI 3.1 document, made of the table of routes and of the types of its documents.
+"""Generates the OpenAPI 3.1 document from the routes and the types of their documents.
 
-It is made once, when it is first asked for. Bytes in JSON are base64; keys in paths are strings there, since OpenAPI
-knows no percent-encoded bytes, and are described in words.
+OpenAPI has no type for percent-encoded bytes, so keys in paths are declared as strings and explained in words.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -17,9 +16,7 @@ from quorate import __version__
 from quorate.api.http.call import JSON_TYPE, Call, Handler, json_answer
 from quorate.api.http.parameters import Parameter
 from quorate.api.http.problems import PROBLEM_TYPE, ProblemDocument
-
-if TYPE_CHECKING:
-    from quorate.api.http.routing import Answer, Route
+from quorate.api.http.routing import Answer, Route
 
 Document = dict[str, Any]
 
@@ -42,7 +39,7 @@ _REQUEST_ID = {"description": "The request's id.", "schema": {"type": "string"},
 
 
 def handler(document: Callable[[], Document]) -> Handler:
-    """Serves the document, which is built on the first request."""
+    """A handler that serves the document, and builds it on the first request."""
     cached = lru_cache(maxsize=1)(document)
 
     async def get_openapi(call: Call) -> web.StreamResponse:
@@ -54,10 +51,8 @@ def handler(document: Callable[[], Document]) -> Handler:
 def openapi_document(
     routes: tuple[Route, ...], common: tuple[Answer, ...], common_of_changes: tuple[Answer, ...]
 ) -> Document:
-    """The document that describes `routes`.
-
-    `common`: answers of all; `common_of_changes`: of those that change something.
-    """
+    """The OpenAPI document for `routes`. `common` are the responses that any route can give, and `common_of_changes`
+    those that any route but a GET can."""
     schemas, components = _schemas(routes)
     paths: dict[str, Document] = {}
     for route in routes:
@@ -84,7 +79,7 @@ def openapi_document(
 
 
 def _schemas(routes: tuple[Route, ...]) -> tuple[dict[Any, Document], Document]:
-    """Type → schema for all types of `routes`, and the components that these refer to."""
+    """The JSON schema of each document type in `routes`, and the components that these schemas refer to."""
     kinds: list[Any] = [ProblemDocument]
     for route in routes:
         kinds += [answer.document for answer in route.answers if answer.document is not None]
@@ -116,7 +111,7 @@ def _operation(route: Route, answers: tuple[Answer, ...], schemas: dict[Any, Doc
 
 
 def _head(operation: Document) -> Document:
-    """HEAD is GET without the body."""
+    """Describe HEAD as the GET `operation` without bodies."""
     responses = {
         status: {name: value for name, value in answer.items() if name != "content"}
         for status, answer in operation["responses"].items()

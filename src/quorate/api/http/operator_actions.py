@@ -1,9 +1,8 @@
-"""What operators do: a plan first, and then, with the plan's id, the deed.
+"""Handlers for operators' actions, each of which takes two requests.
 
-The first request changes nothing; the second is the first with `commit` added. So nobody changes a cluster by one
-request, and a plan that was shown by one node can be committed at another, since nothing is kept between the two: a
-plan follows from the request and the ring, and its id names both. What has no plan of the store's own (repair, abort,
-force) gets one here, which says what it would do.
+The first returns a plan and changes nothing. The second is the same request with the plan's id as `commit`. The id is
+derived from the request and the ring, so nothing is stored in between, and any node can commit the plan. The store has
+no plans for repair, abort and force, so this module makes them.
 """
 
 from __future__ import annotations
@@ -142,7 +141,7 @@ def _remedy(request: Loses) -> Remedy:
 
 
 def _whom(request: JoinRequest | LeaveRequest) -> tuple[str, str | None]:
-    """Its node, or else its region. Raises `CallerError` if it does not have one of them."""
+    """The node or the region that the request names. Raises `CallerError` unless it names exactly one of them."""
     if isinstance(request.node, str) and request.region is UNSET:
         return request.node, None
     if isinstance(request.region, str) and request.node is UNSET:
@@ -157,7 +156,7 @@ async def _grant(call: Call, change: MembershipChange, plan_id: str | None) -> w
 
 
 def _intent(call: Call, kind: str, parts: list[str], warnings: list[str], versioned: bool = True) -> IntentDocument:
-    """What `kind` would do. Its id changes with `parts`, and (`versioned`) with the ring."""
+    """Make the plan of an action. Its id depends on `parts`, and if it is `versioned`, on the ring's version."""
     version = call.store.ring().version
     text = "\n".join([kind, str(version if versioned else ""), *parts])
     return IntentDocument(xxh3_64_hexdigest(text.encode()), kind, version, warnings)

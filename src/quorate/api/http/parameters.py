@@ -1,11 +1,11 @@
-"""Parameters of calls: what may stand in a path, a query and a header, each declared once with its check and schema.
+"""The parameters in paths, queries and headers, each declared once with its validation and its schema.
 
-A key is any bytes, so paths and queries are taken apart as they came, before anything is decoded: only then is `%2F` in
-a key told apart from the slash between two segments. A percent sign that begins no escape is refused, since `%zz` and
-`%25zz` would be one key otherwise. In a query `+` is a space, as forms and most libraries write it; a plus is `%2B`.
+A key can be any bytes, so paths and queries are split before they are decoded. Otherwise `%2F` in a key would look like
+the slash between segments. A percent sign that starts no escape is refused, because `%zz` and `%25zz` would be the same
+key. In a query, `+` is a space.
 
-An unknown query parameter is refused: a misspelt one would silently mean the default. Unknown headers are ignored, as
-every proxy adds some.
+An unknown query parameter is refused, because a misspelled one would silently mean the default. Unknown headers are
+ignored, because proxies add their own.
 """
 
 from __future__ import annotations
@@ -46,20 +46,20 @@ _BAD_ESCAPE = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 
 
 class Parameter(msgspec.Struct, frozen=True):
-    """One parameter of calls."""
+    """A parameter that routes can declare."""
 
     name: str
     place: Place
     description: str
     schema: Schema
     convert: Callable[[bytes], Any]
-    """From its bytes, unescaped, to its value; raises `CallerError`."""
+    """Converts the unescaped bytes to the parameter's value, or raises `CallerError`."""
     example: str = ""
 
 
 def unescape(text: str) -> bytes:
-    """The bytes that a segment of a path stands for; raises `CallerError` if an escape is broken."""
-    # The parser hands over bytes that are not UTF-8 as surrogates.
+    """Percent-decode a part of a path or query. Raises `CallerError` if an escape is malformed."""
+    # aiohttp represents bytes that are not UTF-8 as surrogates.
     raw = text.encode("utf-8", "surrogateescape")
     if b"%" not in raw:
         return raw
@@ -69,7 +69,7 @@ def unescape(text: str) -> bytes:
 
 
 def parse_query(query: str, known: Mapping[str, Parameter]) -> dict[str, Any]:
-    """The values of the parameters in `query`, by their names; raises `CallerError`."""
+    """The converted values of the parameters in `query`, by name. Raises `CallerError`."""
     values: dict[str, Any] = {}
     if not query:
         return values
@@ -200,7 +200,7 @@ TTL = _number(
     lambda text: _ttl_s(text) * 1000,
 )  # fmt: skip
 TTL_OF_ALL = _number(
-    "ttl", "Seconds until the key expires, with all that it holds; 0: never. Without it, the lifetime stays.",
+    "ttl", "Seconds until the key expires, with all that it holds; 0: never. Without it, the TTL stays.",
     0, TTL_S_MAX, lambda text: _ttl_s(text) * 1000,
 )  # fmt: skip
 STRICT = _flag("strict", "`true`: no fallback may replace an unreachable replica.")

@@ -23,7 +23,7 @@ class Tags(NamedTuple):
     wildcard: bool = False
 
     def match_strongly(self, tag: str | None) -> bool:
-        """`tag` is None if the key does not exist."""
+        """True if the list matches `tag` by strong comparison. `tag` is None if the key does not exist."""
         return tag is not None and (self.wildcard or tag in self.strong)
 
     def match_weakly(self, tag: str | None) -> bool:
@@ -31,15 +31,16 @@ class Tags(NamedTuple):
 
 
 def tags_of_read(field: bytes) -> Tags:
-    """Malformed tags match nothing."""
+    """Parse the entity tags in a read's header. Malformed tags are skipped."""
     text = field.decode("latin-1").strip()
     found = re.findall(_TAG, text)[:TAGS_MAX]
-    strong, weak = [tag for mark, tag in found if not mark], [tag for mark, tag in found if mark]
+    strong, weak = [tag for prefix, tag in found if not prefix], [tag for prefix, tag in found if prefix]
     return Tags(tuple(strong), tuple(weak), text == "*")
 
 
 def tags_of_write(field: bytes) -> Tags:
-    """Raises `CallerError` if the field is malformed: a tag that matches nothing could let the write pass."""
+    """Parse the entity tags in a write's header. Raises `CallerError` if one is malformed, since skipping it could let
+    the write pass."""
     tags, text = tags_of_read(field), field.decode("latin-1")
     if not tags.wildcard and not (0 < text.count('"') <= 2 * TAGS_MAX and _TAG_LIST.fullmatch(text)):
         raise CallerError(f'If-Match and If-None-Match take * or up to {TAGS_MAX} ETags in quotes, such as "AZKB…"')
@@ -47,7 +48,7 @@ def tags_of_write(field: bytes) -> Tags:
 
 
 def unix_seconds(field: bytes) -> int | None:
-    """None if the field is not a date. It must then be ignored."""
+    """Parse an HTTP date. Returns None if it is invalid, in which case the header must be ignored."""
     try:
         date = parsedate_to_datetime(field.decode("latin-1"))
         return int((date if date.tzinfo else date.replace(tzinfo=UTC)).timestamp())
@@ -63,7 +64,8 @@ def is_unchanged(match: Tags | None, since_s: int | None, tag: str | None, modif
 
 
 def byte_range(field: bytes, length: int) -> range | None:
-    """The bytes that a Range field selects, which may be none. None: ignore the field, as for several ranges."""
+    """The bytes that a Range header selects, possibly none. Returns None if the header is to be ignored, as with
+    several ranges."""
     found = _RANGE.fullmatch(field.decode("latin-1"))
     if found is None or not any(found.groups()):
         return None

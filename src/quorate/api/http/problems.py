@@ -1,10 +1,9 @@
-"""Problems: every answer that is not a success, as RFC 9457 `application/problem+json`.
+"""Error responses, as `application/problem+json` (RFC 9457).
 
-A problem's `type` names what went wrong for programs, its `detail` says the cause and the next step for people, and its
-`instance` is the id of the request, which also stands in the header `Quorate-Request-Id` of every answer.
+`type` names the error for programs, `detail` gives people the cause and the next step, and `instance` is the request's
+id.
 
-`outcome` keeps the three outcomes of a request apart: it is "not done", or "unknown" with status 504
-alone. An answer that a write was not done is given only when it never will be.
+`outcome` is "unknown" only with the status 504. A write is reported as "not done" only if it can never take effect.
 """
 
 from __future__ import annotations
@@ -47,11 +46,11 @@ PROBLEMS: Final[dict[str, tuple[int, str]]] = {
     "overloaded": (503, "Not done: the node is overloaded"),
     "outcome-unknown": (504, "Outcome unknown: the request may have been done"),
 }
-"""Kind → (status, title)."""
+"""The status and title of each kind of problem."""
 
 
 class ProblemDocument(msgspec.Struct, frozen=True, omit_defaults=True, rename={"kind": "type"}):
-    """An error, as RFC 9457 has it."""
+    """An error, in the format of RFC 9457."""
 
     kind: str
     """What went wrong, for programs: `urn:quorate:problem:…`."""
@@ -62,12 +61,12 @@ class ProblemDocument(msgspec.Struct, frozen=True, omit_defaults=True, rename={"
     instance: str
     """The request's id."""
     outcome: str = ""
-    """`not done`: it never will be; `unknown`: a write may have been done."""
+    """`not done` if the request can never take effect, and `unknown` if a write may have been done."""
     missing: list[str] = []
     """Names of replicas that did not answer."""
     retry_after_ms: int = 0
     context: str = ""
-    """Of what the key holds, or of the delete if it was deleted: a put with this context replaces that."""
+    """The context of the key's current value or tombstone. A put with this context replaces it."""
     siblings: list[SiblingDocument] = []
     """What the key holds, if the condition of a write is not met."""
     unmet: list[int] = []
@@ -75,7 +74,8 @@ class ProblemDocument(msgspec.Struct, frozen=True, omit_defaults=True, rename={"
 
 
 class Problem(Exception):
-    """Raised by handlers: the answer is this problem. `kind` is one of `PROBLEMS`; `members` are its further fields."""
+    """A handler raises this to send an error. `kind` is a key of `PROBLEMS`, and `members` are further fields of the
+    document."""
 
     def __init__(
         self,
@@ -91,21 +91,18 @@ class Problem(Exception):
         self.detail = detail
         self.headers = dict(headers or {})
         self.close = close
-        """End the connection: the rest of the request is not read."""
+        """True if the connection must be closed, because the rest of the request is not read."""
         self.members = members
 
     def body(self, request_id: str) -> bytes:
-        """The document, for the request with this id. What it quotes of a request is bounded."""
+        """Encode the problem as JSON. The detail is truncated, because it can quote the request."""
         detail = self.detail.encode(errors="replace").decode()[:DETAIL_LENGTH_MAX]
         document = ProblemDocument(TYPE_PREFIX + self.kind, self.title, self.status, detail, request_id, **self.members)
         return msgspec.json.encode(document)
 
 
 def of_failure(failure: Failure, caller: str = "bad-request") -> Problem:
-    """The problem that stands for a `Failure` of the store.
-
-    `caller`: its kind, if the caller is to blame.
-    """
+    """Translate a `Failure` of the store into a `Problem`. `caller` is the problem's kind if the caller is at fault."""
     missing = list(failure.missing)
     match failure.kind:
         case "caller":
@@ -127,7 +124,7 @@ def of_failure(failure: Failure, caller: str = "bad-request") -> Problem:
 
 
 def overloaded(message: str, retry_after_ms: int, missing: list[str] | None = None) -> Problem:
-    """The node shed the request before doing anything."""
+    """The problem for a request that the node has shed before doing anything."""
     after_s = max(1, math.ceil(retry_after_ms / 1000))
     return Problem(
         "overloaded",
@@ -140,7 +137,7 @@ def overloaded(message: str, retry_after_ms: int, missing: list[str] | None = No
 
 
 def raw_answer(problem: Problem, request_id: str) -> bytes:
-    """All of an answer, for a connection that is closed with it and never had a request."""
+    """Encode a whole HTTP response, for a connection that is refused before aiohttp has parsed a request."""
     body = problem.body(request_id)
     fields = {
         "Content-Type": PROBLEM_TYPE,

@@ -1,17 +1,13 @@
-"""Which right each call needs. A call that is missing here needs an admin, and fails a test.
+"""The right that each route requires. A route that is missing here requires an admin, and fails a test.
 
-A call is refused before its handler runs, so the answer does not depend on what a bucket holds.
+The right is checked before the handler runs, so a refusal reveals nothing about what a bucket holds.
 """
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
-from quorate.api.http.problems import Problem
-from quorate.api.http.routing import Route
-from quorate.base.errors import Forbidden
-from quorate.data.rights import Need, require
-from quorate.node.users.users import Account
+from quorate.data.rights import Need
 
 NEEDS: Final[dict[str, Need]] = {
     **dict.fromkeys(("getValue", "getCell", "listKeys", "getRange", "getBucket", "getWhere"), Need.READ),
@@ -21,24 +17,13 @@ NEEDS: Final[dict[str, Need]] = {
     **dict.fromkeys(("listIndexes", "queryIndex", "getChanges"), Need.READ),
     **dict.fromkeys(("putIndex", "deleteIndex", "putFeed", "deleteFeed"), Need.ACTION),
     "transact": Need.WRITE,  # Its handler also checks the buckets that the body names.
-    "listBuckets": Need.NOTHING,  # It lists those that the user may read.
+    "listBuckets": Need.NOTHING,  # It lists only the buckets that the user may read.
     **dict.fromkeys(("getDefaults", "getRing", "metrics", "openapi"), Need.NOTHING),
-    **dict.fromkeys(("root", "ui", "dashboard", "dashboardFile"), Need.NOTHING),  # What it shows are calls again.
+    # The page gets its data from other routes.
+    **dict.fromkeys(("root", "ui", "dashboard", "dashboardFile"), Need.NOTHING),
     **dict.fromkeys(("getCluster", "getStaleness", "getMembers", "getTransfers", "getHints"), Need.ADMIN),
     **dict.fromkeys(("getRepair", "getLocal", "getTop", "getHistory"), Need.ADMIN),
     **dict.fromkeys(("putBucket", "deleteBucket", "putDefaults", "actLocally"), Need.ACTION),
     **dict.fromkeys(("join", "leave", "replace", "weight", "relocate", "repair", "abort", "force"), Need.ACTION),
 }
-"""By the route's name. `READ` and `WRITE` are of the bucket in its path."""
-
-
-def need_of(route: Route) -> Need:
-    return NEEDS.get(route.name, Need.ADMIN)
-
-
-def check_right(need: Need, account: Account, path: dict[str, Any]) -> None:
-    """Raise a `Problem` if the user lacks the right to a call with these parameters in its path."""
-    try:
-        require(account, need, path.get("bucket", b""))
-    except Forbidden as error:
-        raise Problem("forbidden", str(error)) from None
+"""The required right, by the route's name. `READ` and `WRITE` refer to the bucket in the route's path."""

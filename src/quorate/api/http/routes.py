@@ -1,13 +1,12 @@
-"""Every call of the HTTP interface, declared once: what routes requests also writes the OpenAPI document.
+"""Declares every route of the HTTP interface. The same declarations route requests and generate the OpenAPI document.
 
-A new call is a handler and an entry here. Answers that any call may give (a bad Host, a missing password, a malformed
-request) stand in `COMMON`, and are not repeated.
+To add a route, write a handler, and add entries here and in `rights`. Responses that any route can give are in
+`COMMON`.
 """
 
 from __future__ import annotations
 
 from quorate.api.http import (
-    activity,
     buckets,
     cluster,
     dashboard,
@@ -16,8 +15,6 @@ from quorate.api.http import (
     feeds,
     health,
     indexes,
-    local,
-    metrics,
     openapi,
     operator_actions,
     transactions,
@@ -76,7 +73,7 @@ COMMON = (
     _problem(429, "Too many wrong passwords came from this address.", "Retry-After"),
     _problem(431, "Request line and header fields are too large."),
 )
-"""Answers that every call may give."""
+"""The responses that any route can give."""
 COMMON_OF_CHANGES = (_problem(403, "The user lacks the required right, or the request comes from another origin."),)
 
 _UNAVAILABLE = _problem(503, "Not done: the quorum cannot be met, or the node sheds load.", "Retry-After")
@@ -133,23 +130,23 @@ _CHANGE_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT)
 
 ELEMENTS = (
     Route(
-        "GET", _ELEMENT_PATH, "getCell", "A field of a hash, or a member of a set or sorted set.", elements.get_cell,
+        "GET", _ELEMENT_PATH, "getCell", "A field of a hash, or a member of a set or sorted set.", elements.get_element,
         (_ELEMENT, Answer(304, "The cell exists, and If-None-Match is `*`."), _problem(404, "There is no such cell."),
          _problem(412, "If-Match has a tag, and a cell has none."), _WRONG_TYPE, _UNAVAILABLE, _UNKNOWN),
         (p.BUCKET, p.KEY, p.ELEMENT, p.EXPECTED_TYPE, p.R, p.TIMEOUT_MS, *p.READ_CONDITIONS[:2]), group="values",
     ),
     Route(
-        "PUT", _ELEMENT_PATH, "putCell", "Set a field or score, or add a member.", elements.put_cell,
+        "PUT", _ELEMENT_PATH, "putCell", "Set a field or score, or add a member.", elements.put_element,
         (Answer(204, "Done."), *_CHANGED), (p.BUCKET, p.KEY, p.ELEMENT, p.ELEMENT_TYPE, p.TTL_OF_ALL, *_CHANGE_OPTIONS),
         Body("The field's value, or the score. A set's member has none."), "values",
     ),
     Route(
-        "DELETE", _ELEMENT_PATH, "deleteCell", "Remove a field or member.", elements.delete_cell,
+        "DELETE", _ELEMENT_PATH, "deleteCell", "Remove a field or member.", elements.delete_element,
         (Answer(204, "Done."), *_CHANGED), (p.BUCKET, p.KEY, p.ELEMENT, p.ELEMENT_TYPE, *_CHANGE_OPTIONS),
         group="values",
     ),
     Route(
-        "POST", _ELEMENT_PATH, "addToCell", "Add to the number in a field, or to a score.", elements.add_to_cell,
+        "POST", _ELEMENT_PATH, "addToCell", "Add to the number in a field, or to a score.", elements.add_to_element,
         (_SUM, *_CHANGED), (p.BUCKET, p.KEY, p.ELEMENT, p.ELEMENT_TYPE, p.TTL_OF_ALL, *_CHANGE_OPTIONS),
         Body("A number."),
         "values",
@@ -174,7 +171,7 @@ TRANSACTIONS = (
 
 
 def _look(path: str, name: str, summary: str, handler: Handler, document: object, *parameters: p.Parameter) -> Route:
-    """A call that shows a document."""
+    """A GET route that returns a JSON document."""
     answers = (Answer(200, summary, document), _UNAVAILABLE, _UNKNOWN)
     return Route("GET", path, name, summary, handler, answers, parameters, group="cluster")
 
@@ -211,12 +208,12 @@ BUCKETS = (
 )  # fmt: skip
 
 ENTRIES = (
-    _look("/v1/buckets/{bucket}/entries", "listEntries", "A page of keys, with their types, sizes and lifetimes.",
+    _look("/v1/buckets/{bucket}/entries", "listEntries", "A page of keys, with their types, sizes and TTLs.",
           entries.list_entries, entries.EntriesDocument, p.BUCKET, p.PREFIX, p.LIMIT, p.CURSOR, p.TIMEOUT_MS),
     _look("/v1/buckets/{bucket}/entry", "getEntry", "A page of the contents of a key of any type.", entries.get_entry,
           entries.EntryDocument, p.BUCKET, entries.KEY, entries.AFTER, p.LIMIT, p.TIMEOUT_MS),
     Route(
-        "POST", "/v1/buckets/{bucket}/entry", "editEntry", "Edit a key, and keep its lifetime.", entries.edit_entry,
+        "POST", "/v1/buckets/{bucket}/entry", "editEntry", "Edit a key, and keep its TTL.", entries.edit_entry,
         (Answer(204, "Done."), _problem(412, "Nothing was written: the key is not as the edit expects."), _TOO_LARGE,
          _NO_DOCUMENT, _WRONG_TYPE, _UNAVAILABLE, _UNKNOWN),
         (p.BUCKET, entries.KEY), Body("The edit.", entries.EditRequest), "values",
@@ -273,16 +270,16 @@ CLUSTER = (
           TransfersDocument),
     _look("/v1/cluster/hints", "getHints", "The hints on each node.", cluster.get_hints, HintsDocument),
     _look("/v1/cluster/repair", "getRepair", "This node's repair progress.", cluster.get_repair, RepairDocument),
-    _look("/v1/cluster/top", "getTop", "Hot keys, large keys and slow commands.", activity.get_top, TopDocument),
-    _look("/v1/cluster/history", "getHistory", "An hour of figures, and recent events.", activity.get_history,
-          HistoryDocument, activity.SINCE_MS),
+    _look("/v1/cluster/top", "getTop", "Hot keys, large keys and slow commands.", cluster.get_top, TopDocument),
+    _look("/v1/cluster/history", "getHistory", "An hour of figures, and recent events.", cluster.get_history,
+          HistoryDocument, cluster.SINCE_MS),
     _look("/v1/where/{bucket}/{key}", "getWhere", "What each replica of a key holds.", cluster.get_where,
           WhereDocument, p.BUCKET, p.KEY),
 )  # fmt: skip
 
 
 def _act(kind: str, summary: str, handler: Handler, request: object, plan: object, result: object) -> Route:
-    """An operator's action: planned first, committed with the plan's id."""
+    """A route for an operator's action, which is first planned and then committed with the plan's id."""
     answers = (
         Answer(200, "The plan: nothing has been done yet.", plan),
         Answer(202, "Started.", result),
@@ -316,7 +313,7 @@ HEALTH = (
 )  # fmt: skip
 
 METRICS = (
-    Route("GET", "/metrics", "metrics", "This node's metrics, for Prometheus.", metrics.get_metrics,
+    Route("GET", "/metrics", "metrics", "This node's metrics, for Prometheus.", health.get_metrics,
           (Answer(200, "All series, in the text format.", media=("text/plain",)),), group="health"),
 )  # fmt: skip
 
@@ -335,12 +332,13 @@ DASHBOARD = (
 
 LOCAL = (
     Route("GET", "/v1/local", "getLocal", "The nodes of `quorate up`; empty in other clusters.",
-          local.get_local, (Answer(200, "The nodes.", LocalNodes), _UNAVAILABLE), group="local"),
+          cluster.get_local, (Answer(200, "The nodes.", LocalNodes), _UNAVAILABLE), group="local"),
     Route(
-        "POST", "/v1/local/{node}/{action}", "actLocally", "Inject or undo a fault on a local node.", local.act,
+        "POST", "/v1/local/{node}/{action}", "actLocally", "Inject or undo a fault on a local node.",
+        cluster.act_locally,
         (Answer(200, "Done.", LocalNodes), _problem(404, "No such node can be controlled here."), _REFUSED, _TOO_LARGE,
          _NO_DOCUMENT, _UNAVAILABLE),
-        (p.NODE, p.ACTION), Body("An empty document.", local.EmptyRequest), "local",
+        (p.NODE, p.ACTION), Body("An empty document.", cluster.EmptyRequest), "local",
     ),
 )  # fmt: skip
 

@@ -1,10 +1,7 @@
-"""How calls are declared and found: the shape of a route, and the tree of all of them.
+"""The types with which routes are declared, and the router that finds the route of a request.
 
-A route says all that is to be known of a call: its path, its parameters, its body, and every answer that it may give.
-Requests are routed and checked by it, and the OpenAPI document is made of it, so that neither can say another thing.
-
-Paths are matched by their raw segments (see `parameters`); a segment that is spelled out goes before a parameter. HEAD
-is GET.
+A route declares its path, parameters, body and all its possible responses. Paths are matched by their undecoded
+segments (see `parameters`), and a literal segment takes precedence over a parameter. HEAD is routed like GET.
 """
 
 from __future__ import annotations
@@ -19,33 +16,33 @@ from quorate.api.http.problems import Problem
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """One answer that a call may give."""
+    """A response that a route can give, for the OpenAPI document."""
 
     status: int
     description: str
     document: Any = None
-    """The type of its JSON document; None: no JSON."""
+    """The type of the response's JSON document, or None if it has none."""
     media: tuple[str, ...] = ()
-    """Other media types of its body; `*/*`: that of the value."""
+    """The other media types that the body can have. `*/*` stands for the stored value's own type."""
     headers: tuple[str, ...] = ()
 
 
 class Body(msgspec.Struct, frozen=True):
-    """What a call takes."""
+    """The request body that a route accepts."""
 
     description: str
     document: Any = None
-    """The type of the JSON document; None: any bytes."""
+    """The type of the JSON document, or None if the body can be any bytes."""
 
 
 class Route(msgspec.Struct, frozen=True):
-    """One call."""
+    """One method on one path, with its handler and its documentation."""
 
     method: str
     path: str
-    """`{name}` is a parameter."""
+    """The path, in which `{name}` stands for a parameter."""
     name: str
-    """What it is called in the OpenAPI document."""
+    """The `operationId` in the OpenAPI document."""
     summary: str
     handler: Handler
     answers: tuple[Answer, ...]
@@ -53,7 +50,7 @@ class Route(msgspec.Struct, frozen=True):
     body: Body | None = None
     group: str = ""
     open: bool = False
-    """Answered without a password, and by whatever name it is asked for: it tells nothing."""
+    """True if the route needs no password and accepts any host name, because it reveals no data."""
 
     @property
     def changes(self) -> bool:
@@ -61,7 +58,7 @@ class Route(msgspec.Struct, frozen=True):
 
 
 class Compiled(msgspec.Struct, frozen=True):
-    """A route with its parameters by place, as requests need them."""
+    """A route with its parameters grouped by where they appear in a request."""
 
     route: Route
     path: tuple[Parameter, ...]
@@ -74,7 +71,7 @@ class _Branch:
         self.named: dict[str, _Branch] = {}
         self.any: _Branch | None = None
         self.routes: dict[str, Compiled] = {}
-        """By method."""
+        """The routes whose path ends at this branch, by method."""
 
 
 class Router:
@@ -97,7 +94,8 @@ class Router:
                 branch.routes["HEAD"] = compiled
 
     def find(self, method: str, path: str) -> tuple[Compiled, list[str]]:
-        """The route for `path` (raw, without its query), and the raw segments of its parameters; raises `Problem`."""
+        """The route for an undecoded `path` without its query, and the segments that are its parameters. Raises
+        `Problem`."""
         branch = self._root
         found: list[str] = []
         segments = path.split("/", 16)
@@ -124,7 +122,7 @@ class Router:
 
 
 def compile_route(route: Route) -> Compiled:
-    """`route` with its parameters by place; those of the path in its order."""
+    """Group a route's parameters by where they appear. Path parameters keep the order of the path."""
     in_path = {parameter.name: parameter for parameter in route.parameters if parameter.place == "path"}
     names = [segment[1:-1] for segment in route.path.split("/") if segment.startswith("{")]
     assert names == list(in_path), "a route declares the parameters of its path, in their order"

@@ -1,18 +1,60 @@
-"""Assembles the HTTP server: the listener, with the table of all routes."""
+"""The HTTP server, which takes each request through authentication, routing and validation to its handler.
+
+Each step can refuse the request with a `Problem`, and every response has a request id. When the server stops, idle
+connections close immediately, and the others after their current response.
+
+It uses aiohttp's low-level server. aiohttp's router decodes a path before splitting it, which breaks keys with slashes,
+and would cost a third of the throughput.
+"""
 
 from __future__ import annotations
 
+import asyncio
+import logging
+import re
+from collections.abc import Callable
+from http import HTTPStatus
 from typing import Any
 
-from quorate.api.http.listener import HttpListener
+import msgspec
+from aiohttp import web
+from aiohttp.http import RawRequestMessage
+
+from quorate.api.http import heads
+from quorate.api.http.bodies import send
+from quorate.api.http.call import Call, answer_of, problem_answer
+from quorate.api.http.conditions import refuse_ignored_fields
+from quorate.api.http.connection import DynamoDbEndpoint, HttpConnection, ServerState
+from quorate.api.http.guard import credentials_in, login_problem
+from quorate.api.http.parameters import parse_query, unescape
+from quorate.api.http.problems import Problem
+from quorate.api.http.rights import NEEDS
 from quorate.api.http.routes import ROUTES
-from quorate.api.http.routing import Route
-from quorate.base.ports import Clock, Scheduler
+from quorate.api.http.routing import Compiled, Route, Router
+from quorate.api.logins import NOBODY, Login, Outcome, Refusal
+from quorate.base import limits
+from quorate.base.errors import CallerError
+from quorate.base.ports import Cancellable, Clock, Scheduler
+from quorate.data.rights import Need
+from quorate.node.buckets.table_names import BUCKET_PREFIX
 from quorate.node.store import Store
 
+FAILURES_LOGGED_MAX = 10
+"""The most failed requests that are logged in one second."""
+_LOGGED_IF_SLOW = re.compile(r"\w+ /v1/buckets/[^/]+/(keys|entry|range|transaction)\b|GET /v1/buckets/[^/]+/indexes/")
+"""The requests that go to the slow log. Listings, operators' actions and change feeds are expected to take long."""
+_REQUEST_ID = re.compile(r"[0-9A-Za-z._:@+-]{1,64}")
+LINGERING_S = 2.0
+"""How long the rest of a refused body is read and discarded, so that its sender receives the error."""
+_NEVER_S = 10 * 365 * 86_400
+"""Disables aiohttp's idle timer, which does not see direct requests. `HttpConnection.overdue` closes idle
+connections."""
+_MISSING = Refusal("no password was given")
+log = logging.getLogger("quorate.http")
 
-class HttpServer(HttpListener):
-    """`HttpListener` describes the arguments."""
+
+class HttpServer(ServerState, web.Server):
+    """The protocol factory for `loop.create_server`. Create it in the running loop, with `ServerState`'s arguments."""
 
     def __init__(
         self,
@@ -24,4 +66,228 @@ class HttpServer(HttpListener):
         routes: tuple[Route, ...] = ROUTES,
         **options: Any,
     ) -> None:
-        super().__init__(routes, store, clock, scheduler, password, **options)
+        super().__init__(store, clock, scheduler, password, **options)
+        web.Server.__init__(self, self._handle, request_factory=self._request_of)
+        self._dynamodb: DynamoDbEndpoint | None = None
+        self._ring_version = -1  # The last ring that was searched for tables.
+        self._serves_data = not all(route.open for route in routes)  # A node that is joining only reports its health.
+        self._router = Router(routes)
+        self._scheduler = scheduler
+        self._failures = 0
+        self._failures_until_ms = 0.0
+        self._timer: Cancellable = scheduler.call_later(self.timeouts.sweep_ms, self._sweep)
+
+    def __call__(self) -> HttpConnection:
+        """Create the protocol object for a new connection."""
+        return HttpConnection(
+            self,
+            loop=self._loop,
+            access_log=None,
+            auto_decompress=False,
+            keepalive_timeout=_NEVER_S,
+            max_line_size=limits.HTTP_LINE_BYTES_MAX,
+            max_field_size=limits.HTTP_FIELD_BYTES_MAX,
+            max_headers=limits.HTTP_FIELDS_MAX,
+            lingering_time=LINGERING_S,
+        )
+
+    def close(self) -> None:
+        """Stop accepting requests. Each connection closes after its current response. It is idempotent."""
+        self.closing = True
+        self._timer.cancel()
+        for connection in list(self.clients):
+            if connection.between_requests() and not connection.head_bytes:
+                connection.force_close()
+
+    def abort(self) -> None:
+        """Close all connections immediately."""
+        self.close()
+        for connection in list(self.clients):
+            connection.abort()
+
+    def dynamodb(self) -> DynamoDbEndpoint | None:
+        return self._dynamodb or (self._load_dynamodb() if self._serves_data else None)
+
+    def _request_of(
+        self, message: RawRequestMessage, payload: Any, protocol: Any, writer: Any, task: Any
+    ) -> web.BaseRequest:
+        return web.BaseRequest(heads.in_origin_form(message), payload, protocol, writer, task, self._loop)
+
+    async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        request_id, started_ms = self._id_of(request), self.clock.monotonic_ms()
+        try:
+            response = await self._answer(request, request_id)
+        except Problem as problem:
+            if problem.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+                self._note_failure(request, problem, request_id)
+            response = problem_answer(problem, request_id)
+        except CallerError as error:
+            response = problem_answer(Problem("bad-request", str(error)), request_id)
+        except (asyncio.CancelledError, ConnectionError):
+            raise
+        except Exception:
+            log.exception(
+                "internal error while answering a %s; this is a bug", request.method, extra={"request_id": request_id}
+            )
+            bug = Problem("internal", "internal error. The node's log has details under this request's id", close=True)
+            response = problem_answer(bug, request_id)
+        if not response.prepared:
+            response.headers["Quorate-Request-Id"] = request_id
+            response.headers["Server"] = "Quorate"
+            if self.closing:
+                response.force_close()
+        if self.command_log.is_slow(duration_ms := self.clock.monotonic_ms() - started_ms):
+            self._log_slow(request, duration_ms)
+        return response
+
+    def _log_slow(self, request: web.BaseRequest, duration_ms: float) -> None:
+        """Add a slow request for keys to the slow log, without its body."""
+        target = request.headers.get("X-Amz-Target") or request.raw_path
+        if _LOGGED_IF_SLOW.match(f"{request.method} {target}") or "X-Amz-Target" in request.headers:
+            address = request.protocol.address if isinstance(request.protocol, HttpConnection) else ""
+            self.log_slow(request.method, target, address, duration_ms)
+
+    def _id_of(self, request: web.BaseRequest) -> str:
+        """The client's `X-Request-Id` if it is valid, so that its logs can be matched with the node's, or else a new
+        id."""
+        given = request.headers.get("X-Request-Id")
+        if given is None or not _REQUEST_ID.fullmatch(given):
+            return self.next_request_id()
+        return given
+
+    def _note_failure(self, request: web.BaseRequest, problem: Problem, request_id: str) -> None:
+        """Log a failed request, up to `FAILURES_LOGGED_MAX` in a second."""
+        now_ms = self.clock.monotonic_ms()
+        if now_ms >= self._failures_until_ms:
+            if self._failures > FAILURES_LOGGED_MAX:
+                log.warning("%d more requests failed, which are not logged", self._failures - FAILURES_LOGGED_MAX)
+            self._failures, self._failures_until_ms = 0, now_ms + 1_000
+        self._failures += 1
+        if self._failures <= FAILURES_LOGGED_MAX:
+            extra = {"request_id": request_id}
+            log.warning("%s failed with %d: %s", request.method, problem.status, problem.detail[:256], extra=extra)
+
+    async def _answer(self, request: web.BaseRequest, request_id: str) -> web.StreamResponse:
+        connection = request.protocol
+        assert isinstance(connection, HttpConnection)
+        heads.check_size(request)
+        headers = request.headers
+        if request.method == "POST" and "X-Amz-Target" in headers and (endpoint := self.dynamodb()):
+            try:
+                return await endpoint.answer(connection, request, request_id)
+            finally:
+                connection.release()
+        # Use the raw path, because `request.path` is already percent-decoded.
+        path, _, query = request.raw_path.partition("?")
+        compiled, segments, login = await self._find(connection, request, path)
+        route = compiled.route
+        if route.changes:
+            self.guard.check_origin(headers.get("Origin"), headers.get("Host", ""))
+        values = {
+            parameter.name: parameter.convert(unescape(segment))
+            for parameter, segment in zip(compiled.path, segments, strict=True)
+        }
+        need = Need.NOTHING if route.open else NEEDS.get(route.name, Need.ADMIN)
+        call = Call(self, connection, request, request_id, values, need, login)
+        call.check_right(need, values.get("bucket", b""))
+        call.options = parse_query(query, compiled.query)
+        for parameter in compiled.headers:
+            _take_header(parameter.name, request, parameter.convert, call.options)
+        if route.changes:
+            refuse_ignored_fields(call)
+        try:
+            response = await (self._act(route, call) if need is Need.ACTION else route.handler(call))
+            if type(response) is web.Response and need in (Need.READ, Need.WRITE):
+                body = response.body
+                if isinstance(body, bytes) and len(body) > limits.HTTP_PIECE_BYTES:
+                    return await _send_long(call, response, body, route.changes)
+            return response
+        finally:
+            connection.release()
+
+    async def _act(self, route: Route, call: Call) -> web.StreamResponse:
+        """Run an operator's action, and log it with its result."""
+        result = "unknown"
+        try:
+            response = await route.handler(call)
+            result = "ok"
+            return response
+        except (Problem, CallerError) as error:
+            result = str(error)
+            raise
+        finally:
+            wanted = "" if call.document is None else msgspec.json.encode(call.document).decode()
+            action = f"{route.method} {call.request.raw_path} {wanted}".rstrip()
+            self.logins.audit.action(call.account.name, call.connection.address, action, result)
+
+    async def _find(
+        self, connection: HttpConnection, request: web.BaseRequest, path: str
+    ) -> tuple[Compiled, list[str], Login]:
+        """Authenticate a request and find its route. An unauthenticated client does not learn which routes exist."""
+        try:
+            found = self._router.find(request.method, path)
+        except Problem:
+            await self._let_in(connection, request)
+            raise
+        return *found, NOBODY if found[0].route.open else await self._let_in(connection, request)
+
+    async def _let_in(self, connection: HttpConnection, request: web.BaseRequest) -> Login:
+        """Authenticate a request, or raise `Problem`. If the cluster has no password, the request's host name is
+        checked instead."""
+        self.check_certificate(connection)
+        logins, host = self.logins, request.headers.get("Host")
+        given = credentials_in(request.headers.get("Authorization", ""), logins.users)
+        outcome: Outcome = logins.initial or _MISSING
+        if given is not None:
+            outcome = await answer_of(logins.check, *given, connection.address)
+        if isinstance(outcome, Refusal):
+            self.guard.check_host(host)
+            raise login_problem(outcome)
+        if logins.initial is not None or not host:
+            self.guard.check_host(host)
+        self.welcome(connection, outcome)
+        return outcome
+
+    def _sweep(self) -> None:
+        now_ms = self.now_ms = self.clock.monotonic_ms()
+        for connection in list(self.clients):
+            if connection.overdue(now_ms):
+                connection.abort()
+        self._timer = self._scheduler.call_later(self.timeouts.sweep_ms, self._sweep)
+        if self._serves_data:
+            self._keep_up_tables()
+
+    def _keep_up_tables(self) -> None:
+        """Run the background work on DynamoDB tables, which is needed even if no client uses this node for them."""
+        if self._dynamodb is not None:
+            self._dynamodb.keep_up()
+        elif self._ring_version != (version := self.store.ring().version):
+            self._ring_version = version
+            if any(name.startswith(BUCKET_PREFIX) for name in self.store.buckets()):
+                self._load_dynamodb()
+
+    def _load_dynamodb(self) -> DynamoDbEndpoint:
+        from quorate.api.dynamodb.endpoint import Endpoint  # noqa: PLC0415 - most nodes never need it
+
+        self._dynamodb = Endpoint(self)
+        return self._dynamodb
+
+
+async def _send_long(call: Call, response: web.Response, body: bytes, changes: bool) -> web.StreamResponse:
+    """Send a long document like a large value, so that it counts in the clients' memory."""
+    try:
+        return await send(call, response.status, response.headers, body)
+    except Problem:
+        if changes:  # The change is done, so a 503, which means "not done", would be false.
+            call.connection.give_way()
+        raise
+
+
+def _take_header(name: str, request: web.BaseRequest, convert: Callable[[bytes], Any], options: dict[str, Any]) -> None:
+    """Convert a header and add it to `options`, if it is present. Raises `CallerError` if it is invalid or repeated."""
+    found = request.headers.getall(name, ())
+    if not found:
+        return
+    if len(found) > 1 and name not in ("If-Match", "If-None-Match"):
+        raise CallerError(f"the header {name} is given twice")
+    options[name] = convert(", ".join(found).encode("utf-8", "surrogateescape"))

@@ -1,12 +1,11 @@
-"""What a key holds, as an HTTP answer: its one value, or (300) all of its concurrent values.
+"""Builds the response to a read: the key's value, or a 300 with all its siblings.
 
-The entity tag is strong: it is made of the context, which covers every event that was seen, of the dots of the values
-that are live (one may have expired, which is no event), and of the form of the answer. The boundary of a multipart
-answer follows from it too, so that equal tags mean equal bytes. In a bucket without conflicts, where a key has one
-value and each change of it is an event, the tag is the context itself: writes can name it (`conditions`).
+The entity tag is strong. It is a hash of the context, of the dots of the unexpired siblings (expiry does not change the
+context), and of the response's format. A multipart boundary is derived from the tag, so equal tags mean equal bytes. In
+a `conflicts=none` bucket the tag is the context itself, so that writes can use it as a condition (`conditions`).
 
-Values are whatever somebody has put, and come from the origin that the dashboard comes from. So a browser is told to
-treat them as documents without an origin and without scripts, and not to guess at their type.
+Values are untrusted, and are served from the dashboard's origin. So browsers are told to sandbox them, and not to guess
+their type.
 """
 
 from __future__ import annotations
@@ -21,11 +20,11 @@ from msgspec.structs import replace
 from multidict import CIMultiDict
 from xxhash import xxh3_64_hexdigest
 
+from quorate.api.http.bodies import send
 from quorate.api.http.call import JSON_TYPE, Call
 from quorate.api.http.documents import SiblingDocument, SiblingsDocument, timestamp
 from quorate.api.http.preconditions import byte_range, is_unchanged
 from quorate.api.http.problems import Problem
-from quorate.base.limits import HTTP_PIECE_BYTES
 from quorate.data.typed_values import siblings_of
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.context import encode_context
@@ -43,7 +42,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 async def answer(call: Call, result: GetResult) -> web.StreamResponse:
-    """The answer to a get that gave `result`; raises a `Problem` if the key holds nothing."""
+    """The response to a get that has returned `result`. Raises `Problem` if the key has no value."""
     siblings = siblings_of(result)
     token = encode_context(result.context)
     if not siblings:
@@ -55,7 +54,7 @@ async def answer(call: Call, result: GetResult) -> web.StreamResponse:
     headers["ETag"] = f'"{tag}"'
     modified_ms = max([sibling.time for sibling in siblings]) >> 16
     headers["Last-Modified"] = http_date(modified_ms)
-    # The conditions of a write are about the old value, not about the one that it returns.
+    # The conditions of a write apply to the old value, and not to the new one that `?return=value` sends.
     options = call.options if call.request.method in ("GET", "HEAD") else {}
     if len(siblings) > 1:
         headers["Vary"] = "Accept"
@@ -91,12 +90,12 @@ async def _send_value(call: Call, headers: CIMultiDict[str], value: bytes) -> we
 
 
 def json_body(token: str, siblings: list[Sibling]) -> bytes:
-    """All values in one JSON document."""
+    """Encode all siblings as one JSON document."""
     return _encode(SiblingsDocument(token, documents_of(siblings)))
 
 
 def documents_of(siblings: list[Sibling]) -> list[SiblingDocument]:
-    """Each value for JSON: text where it is UTF-8, else base64."""
+    """The JSON form of each sibling: text if its value is UTF-8, and otherwise base64."""
     documents = []
     for sibling in siblings:
         content_type = sibling.content_type or CONTENT_TYPE_DEFAULT
@@ -109,7 +108,7 @@ def documents_of(siblings: list[Sibling]) -> list[SiblingDocument]:
 
 
 def multipart_body(siblings: list[Sibling], boundary: str) -> bytes:
-    """All values as they are, each a part with its type and its time (RFC 2046, §5.1)."""
+    """Encode all siblings as a multipart body, each with its content type and time (RFC 2046, §5.1)."""
     pieces: list[bytes] = []
     for sibling in siblings:
         head = (
@@ -122,7 +121,7 @@ def multipart_body(siblings: list[Sibling], boundary: str) -> bytes:
 
 
 def boundary_of(tag: str, siblings: list[Sibling]) -> str:
-    """A boundary that stands in none of the values, the same for equal tags."""
+    """A multipart boundary that occurs in none of the values. Equal tags give equal boundaries."""
     boundary = f"quorate-{tag}"
     while any(boundary.encode() in sibling.value for sibling in siblings):
         boundary = f"quorate-{xxh3_64_hexdigest(boundary.encode())}"
@@ -135,37 +134,12 @@ def _date_of_second(second: int) -> str:
 
 
 def http_date(unix_ms: int) -> str:
-    """A time as HTTP's headers have it, to the second."""
+    """Format a time for an HTTP header, in whole seconds."""
     return _date_of_second(unix_ms // 1000)
 
 
-async def send(call: Call, status: int, headers: CIMultiDict[str], body: bytes) -> web.StreamResponse:
-    """Answer with `body`: at once if it is small, else piece by piece as the client takes it."""
-    if len(body) <= HTTP_PIECE_BYTES or call.request.method == "HEAD":
-        return web.Response(status=status, headers=headers, body=body)
-    call.hold(len(body))
-    return await send_in_pieces(call, status, headers, body)
-
-
-async def send_in_pieces(call: Call, status: int, headers: CIMultiDict[str], body: bytes) -> web.StreamResponse:
-    """The caller has counted `body` in the clients' memory."""
-    response = web.StreamResponse(status=status, headers=headers)
-    response.content_length = len(body)
-    response.headers["Quorate-Request-Id"] = call.request_id
-    response.headers["Server"] = "Quorate"
-    if call.server.closing:
-        response.force_close()
-    await response.prepare(call.request)
-    view = memoryview(body)
-    for start in range(0, len(view), HTTP_PIECE_BYTES):
-        # Waits until the client has taken most of the piece before.
-        await response.write(view[start : start + HTTP_PIECE_BYTES])
-    await response.write_eof()
-    return response
-
-
 def _absent(token: str, known: bool) -> Problem:
-    """`known`: the replicas know of a value that there was."""
+    """The 404 for a key without a value. `known` is True if the replicas have a trace of an earlier value."""
     detail = (
         "the key was deleted, or its value has expired"
         if known
@@ -175,14 +149,15 @@ def _absent(token: str, known: bool) -> Problem:
 
 
 def _tag(context: Context, siblings: list[Sibling], multipart: bool) -> str:
-    """It leaves out the newer fields of the context, so nodes of all versions give a value the same tag."""
+    """The entity tag of a response. It leaves out the newer fields of the context, so that all releases compute the
+    same tag."""
     token = encode_context(replace(context, shown=None, operations=(), since=0, unread=()))
     form = "".join([f"|{sibling.actor}:{sibling.counter}" for sibling in siblings])
     return xxh3_64_hexdigest(f"{token}{form}{'|multipart' if multipart else ''}".encode())
 
 
 def _prefers_multipart(accept: str) -> bool:
-    """Does the header Accept want `multipart/mixed` rather than JSON?"""
+    """True if the Accept header prefers `multipart/mixed` to JSON."""
     if "multipart" not in accept:
         return False
     quality = {"multipart": 0.0, "json": 0.0}

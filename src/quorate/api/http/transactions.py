@@ -1,4 +1,4 @@
-"""Transactions: conditions and writes on any keys of `conflicts=none` buckets, all or nothing."""
+"""The handler for transactions, which check conditions and write keys of `conflicts=none` buckets atomically."""
 
 from __future__ import annotations
 
@@ -11,9 +11,8 @@ from msgspec import UNSET, UnsetType
 from quorate.api.arguments import content_type
 from quorate.api.http.bodies import read_document
 from quorate.api.http.call import Call
-from quorate.api.http.documents import Name, Seconds
+from quorate.api.http.documents import Name, Seconds, bytes_of
 from quorate.api.http.problems import Problem
-from quorate.api.http.rights import check_right
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name, check_key
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX, ISOLATED_KEYS_MAX
@@ -33,7 +32,7 @@ class ConditionDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     bucket: Name | UnsetType = UNSET
     """The default is the bucket in the path."""
     context: str | UnsetType = UNSET
-    """The key has not changed since the response with this `Quorate-Context`."""
+    """Requires that the key has not changed since the response with this `Quorate-Context`."""
     exists: bool | UnsetType = UNSET
 
 
@@ -73,24 +72,15 @@ async def transact(call: Call) -> web.StreamResponse:
 
 def _check_rights(call: Call, need: Need, buckets: set[bytes]) -> None:
     for bucket in sorted(buckets):
-        try:
-            check_right(need, call.account, {"bucket": bucket})
-        except Problem:
-            action = f"transaction {bucket.decode(errors='backslashreplace')}"
-            call.server.logins.audit.denied(call.account.name, call.connection.address, action)
-            raise
+        call.check_right(need, bucket, f"transaction {bucket.decode(errors='backslashreplace')}")
 
 
 def _key(call: Call, document: ConditionDocument | WriteDocument) -> Key:
-    bucket = call.path["bucket"] if document.bucket is UNSET else _bytes_of(document.bucket)
-    key = _bytes_of(document.key)
+    bucket = call.path["bucket"] if document.bucket is UNSET else bytes_of(document.bucket)
+    key = bytes_of(document.key)
     check_bucket_name(bucket)
     check_key(key)
     return bucket, key
-
-
-def _bytes_of(name: Name) -> bytes:
-    return name.encode() if isinstance(name, str) else name.base64
 
 
 def _condition(key: Key, document: ConditionDocument) -> Condition:

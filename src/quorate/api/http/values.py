@@ -1,8 +1,7 @@
-"""GET, HEAD, PUT and DELETE of a key.
+"""Handlers for GET, HEAD, PUT and DELETE of a key.
 
-A put or delete without a context replaces everything that is there; with one, what its reader has seen. An empty header
-is the context of a writer that has seen nothing: its value stands beside what is there. As on the client port, and in
-Python.
+A write without a context replaces all of the key's values. A write with a context replaces only those that the context
+covers, so with an empty context it adds a sibling.
 
 Writes can have conditions in `conflicts=none` buckets (`conditions`). If-Modified-Since is ignored, because two values
 can be written in one second, and a cache would keep the first.
@@ -76,7 +75,7 @@ async def _put(call: Call, request: PutRequest, conditional: bool) -> web.Stream
         try:
             return await get_value(call)
         except Problem:
-            # The write is done, whatever became of the read: the answer must not say otherwise.
+            # The write has succeeded, so a failure to read it back must not be reported as an error.
             pass
     token = encode_context(result.context)
     headers = {"Quorate-Context": token}

@@ -1,9 +1,10 @@
 """Creates, finds, changes and deletes tables.
 
-Requests for items use a cached description. It is valid for `DESCRIPTION_LEASE_MS`, and for one bucket epoch.
-Deleting a table ends the generation, and no node caches that a table is absent. A majority has the ring with a table's
-bucket before the table exists, and a node asks a majority before it reports that there is no such bucket. So creating
-and deleting hold at every node when they return.
+Requests for items use a cached description, which is valid for `DESCRIPTION_LEASE_MS` and for one epoch of the bucket.
+
+Creating and deleting a table are visible at every node when they return. Deleting ends the bucket's epoch, which
+invalidates all caches. No node caches that a table is absent: a majority knows a table's bucket before the table
+exists, and a node asks a majority before it reports that the bucket is unknown.
 """
 
 from __future__ import annotations
@@ -41,23 +42,24 @@ _BUCKET_PAUSE_MS: Final = 200
 class _Lease(NamedTuple):
     table: Table
     read_ms: float
-    generation: int
+    epoch: int
 
 
 class Catalog:
-    """The tables, as one node sees them."""
+    """One node's access to the descriptions of tables, with its cache of them."""
 
     def __init__(self, node: Store) -> None:
         self.node = node
         self._leases: dict[str, _Lease] = {}
         self._buckets: tuple[int, list[bytes]] = (-1, [])
-        """With the version of the ring that has them."""
-        self.doubts: deque[tuple[Table, Item]] = deque()
-        """The descriptions and keys of this node's writes whose outcome is unknown (`late_writes`)."""
+        """A ring version, and the result of `buckets` for that version."""
+        self.in_doubt: deque[tuple[Table, Item]] = deque()
+        """The table and key of each write by this node whose outcome is unknown. `late_writes` resolves them."""
         self.stream_search = StreamSearch()
 
     async def table(self, session: Session, name: str, need: Need) -> Table:
-        """A table whose items the user may read or write. Raises `TableError` or `Forbidden`."""
+        """The description of a table, possibly cached, if the user has the right `need`. Raises `TableError` or
+        `Forbidden`."""
         lease = self._leases.get(name)
         if lease is not None and self._holds(session, lease):
             table: Table | None = lease.table
@@ -70,28 +72,28 @@ class Catalog:
         return table
 
     def current_until_ms(self, table: Table) -> float:
-        """The monotonic time before which no request to enable another stream can have returned.
-
-        It is in the past if the table was deleted, or if this node knows of another stream.
-        """
+        """The monotonic time until which a write may rely on `table.stream`: before then, no request that enables
+        another stream can have returned. It is in the past if the table was deleted, or if this node knows of another
+        stream."""
         lease = self._leases.get(table.name)
-        if lease is None or lease.generation != self.node.bucket_epoch(table.bucket):
+        if lease is None or lease.epoch != self.node.bucket_epoch(table.bucket):
             return -inf
         is_same = lease.table is table or (lease.table.id == table.id and lease.table.stream == table.stream)
         return lease.read_ms + limits.SETTLING_MS if is_same else -inf
 
     def _holds(self, session: Session, lease: _Lease) -> bool:
         is_recent = session.database.clock.monotonic_ms() - lease.read_ms < limits.DESCRIPTION_LEASE_MS
-        return is_recent and lease.generation == self.node.bucket_epoch(lease.table.bucket)
+        return is_recent and lease.epoch == self.node.bucket_epoch(lease.table.bucket)
 
     async def find(self, session: Session, name: str) -> Table | None:
-        """The current description."""
-        read_ms, generation = session.database.clock.monotonic_ms(), self.node.bucket_epoch(bucket_of(name))
+        """Read a table's current description from its replicas, and cache it. Returns None if there is no such
+        table."""
+        read_ms, epoch = session.database.clock.monotonic_ms(), self.node.bucket_epoch(bucket_of(name))
         table = await self.read(session, bucket_of(name))
         if table is None or len(self._leases) > _LEASES_MAX:
             self._leases.pop(name if table is None else next(iter(self._leases)), None)
         if table is not None and (name not in self._leases or self._leases[name].read_ms <= read_ms):
-            self._leases[name] = _Lease(table, read_ms, generation)
+            self._leases[name] = _Lease(table, read_ms, epoch)
         return table
 
     async def describe(self, session: Session, name: str) -> Table:
@@ -120,14 +122,14 @@ class Catalog:
             raise Failed(failure)
 
     def buckets(self) -> list[bytes]:
-        """Those that may hold a table."""
+        """The buckets whose names are those of tables. A table may have been deleted, or not be created yet."""
         version = self.node.ring().version
         if self._buckets[0] != version:
             self._buckets = version, sorted([one for one in self.node.buckets() if one.startswith(BUCKET_PREFIX)])
         return self._buckets[1]
 
     async def all(self, session: Session) -> list[Table]:
-        """The tables that the user may read, by name."""
+        """All tables that the user may read, sorted by name."""
         await self._confirm_ring()
         buckets = [one for one in self.buckets() if session.account.reads(one) and self._may_hold_table(one)]
         tables = await for_each(session, buckets, lambda bucket: self.read(session, bucket))
@@ -148,7 +150,7 @@ class Catalog:
         await indexes.declare(self.node, table.bucket, table)
 
     async def prepare_bucket(self, session: Session, bucket: bytes) -> None:
-        """Give a bucket `conflicts=none` as a setting of its own, unless it has that."""
+        """Set `conflicts=none` on the bucket itself, so that a change of the cluster's defaults cannot remove it."""
         for attempts_left in reversed(range(_BUCKET_ATTEMPTS)):
             if self._is_prepared(bucket):
                 return
@@ -156,8 +158,9 @@ class Catalog:
                 lambda reply: self.node.set_bucket(bucket, {"conflicts": "none"}, reply)
             )
             if isinstance(result, Failure) and self._is_prepared(bucket):
-                return  # A stalled member has not confirmed it. That member will catch up before it uses the table.
-            # A refusal is temporary: the members are deciding something else.
+                # Only a stalled member has not confirmed the change, and it catches up before it uses the table.
+                return
+            # Any other refusal is temporary: the members are deciding on another change of the ring.
             if isinstance(result, Failure) and (result.missing or not attempts_left):
                 raise Failed(Failure("unavailable", result.message))
             if isinstance(result, Failure) or "becomes" in result.document:
@@ -168,7 +171,8 @@ class Catalog:
         return self._may_hold_table(bucket) and (bucket == TOKEN_BUCKET or bucket in self.buckets())
 
     async def change(self, session: Session, name: str, change: Callable[[Table], Table]) -> Table:
-        """Replace the description by what `change` returns. That may run several times, and raise `TableError`."""
+        """Replace a table's description by the result of `change`, which may run several times and may raise
+        `TableError`."""
         key = (bucket_of(name), DESCRIPTION_KEY)
         require(session.account, Need.WRITE, key[0])
         await self.describe(session, name)
@@ -184,22 +188,22 @@ class Catalog:
         return table
 
     async def delete(self, session: Session, name: str) -> Table:
-        """If this is interrupted, `upkeep` finishes it."""
+        """Flag a table as `deleting`, and then drop its keys. If this is interrupted, `upkeep` finishes it."""
 
-        def mark(table: Table) -> Table:
+        def flag(table: Table) -> Table:
             if table.protected:
                 protected = "Resource cannot be deleted as it is currently protected against deletion"
                 raise invalid(f"{protected}. Disable deletion protection first.")
             return replace(table, deleting=True)
 
-        table = await self.change(session, name, mark)
+        table = await self.change(session, name, flag)
         await self.drop(session, table.bucket)
         return table
 
     async def drop(self, session: Session, bucket: bytes) -> None:
-        """Delete all keys of a bucket whose table is marked as `deleting`. The bucket keeps its settings."""
+        """Delete all keys of a bucket whose table is flagged as `deleting`. The bucket keeps its settings."""
         for _ in range(_BUCKET_ATTEMPTS):
-            # The generation is read first, so a table that is created after the description was read stays.
+            # Read the epoch before the description. If a new table is created in between, the delete is then refused.
             delete = partial(self.node.delete_buckets, [bucket], if_live=self.node.bucket_epoch(bucket))
             table = await self.read(session, bucket)
             if table is None or not table.deleting:

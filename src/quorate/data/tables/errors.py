@@ -1,4 +1,4 @@
-"""Refusals, with DynamoDB's error types. Programs match on the messages too, so those are DynamoDB's as well."""
+"""The errors of operations on tables. They use DynamoDB's types and messages, because programs match on both."""
 
 from __future__ import annotations
 
@@ -10,14 +10,15 @@ INVALID_PARAMETER: Final = "One or more parameter values were invalid: "
 
 
 class TableError(CallerError):
-    """Nothing was done. `kind` is the error's type, and `fields` are further members of the reply."""
+    """A request was refused, and has written nothing. `kind` is the error's type, and `fields` are added to the
+    reply."""
 
     def __init__(self, kind: str, message: str, **fields: Any) -> None:
         super().__init__(message)
         self.kind = kind
         self.fields = fields
         self.older_wording = message
-        """DynamoDB has two checkers of values. Scans, batched writes and transactions use the older one."""
+        """The message for scans, batched writes and transactions, which DynamoDB validates with older code."""
 
     def formerly(self, wording: str) -> Self:
         self.older_wording = wording

@@ -1,4 +1,4 @@
-"""Measures JSON without decoding it. Its time and memory depend on the number of values far more than on its bytes."""
+"""Estimates the cost of decoding JSON, which depends far more on the number of its values than on its length."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ _SLICE_BYTES: Final = 64 * KIB
 _OBJECT_BYTES: Final = 184
 _ARRAY_BYTES: Final = 64
 _VALUE_BYTES: Final = 60
-"""What CPython takes for a small dict, for an empty list, and for a short string with its place in a container."""
+"""CPython's memory for a small dict, an empty list, and a short string together with its slot in a container."""
 
 
 class JsonSize(NamedTuple):
     values: int
-    """Counted by the commas between them, so {"N": "1"} is one value."""
+    """The number of commas outside strings, plus one. So {"N": "1"} counts as one value."""
     decoded_bytes: int
-    """An estimate of its memory."""
+    """An estimate of the memory that the decoded JSON takes."""
 
 
 def measured(text: bytes) -> Divided[JsonSize]:
-    """`text` need not be valid."""
+    """Measure `text` in steps. It need not be valid JSON."""
     commas = objects = arrays = in_string = 0
     escape = b""
     for begin in range(0, len(text), _SLICE_BYTES):

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from quorate.data.tables.errors import invalid, invalid_parameter
 from quorate.data.tables.expressions.syntax import Call, Constant, Node, Path
-from quorate.data.tables.table import SORT_MARK, Index, KeySchema, Table, check_key_value
+from quorate.data.tables.table import SORT_SEPARATOR, Index, KeySchema, Table, check_key_value
 from quorate.data.tables.values import Value, comparable
 from quorate.node.indexes.item_keys import PART_END, escaped
 
@@ -22,28 +22,30 @@ class KeyCondition(NamedTuple):
 
 
 class KeyRange(NamedTuple):
-    """Places that begin with `prefix`, followed by something from `start` to before `stop`.
+    """The places that consist of `prefix` and a suffix with start ≤ suffix < stop.
 
-    In a table, an item's place is its key. In an index, it is its term followed by its key.
+    An item's *place* determines its order. In a table it is the item's key, and in an index its term followed by its
+    key.
     """
 
     prefix: bytes
     start: bytes = b""
     stop: bytes = b""
-    """Empty: there is no end."""
+    """If it is empty, the range has no upper bound."""
 
     def contains(self, place: bytes) -> bool:
         rest = place[len(self.prefix) :]
         return place.startswith(self.prefix) and self.start <= rest and (not self.stop or rest < self.stop)
 
     def after(self, place: bytes, reverse: bool) -> KeyRange:
-        """What is left after a place in the range."""
+        """The rest of the range after `place`, in the direction of reading."""
         rest = place[len(self.prefix) :]
         return self._replace(stop=rest) if reverse else self._replace(start=rest + b"\x00")
 
 
 def key_conditions(expression: Node) -> dict[str, KeyCondition]:
-    """The condition on each attribute. Raises `TableError` unless the expression is a conjunction of such."""
+    """Split a key condition into one condition for each attribute. Raises `TableError` unless they are joined by
+    AND."""
     found: dict[str, KeyCondition] = {}
     waiting = [expression]
     while waiting:
@@ -80,23 +82,24 @@ def _key_condition(call: Call) -> tuple[str, KeyCondition]:
 
 
 def range_of(table: Table, index: Index | None, conditions: dict[str, KeyCondition]) -> KeyRange:
-    """Raises `TableError` unless the conditions fit the key schema."""
+    """The range of a table or index that the key conditions select. Raises `TableError` unless they fit its key
+    schema."""
     schema = (index or table).schema
     used = _in_order(schema, conditions)
     sorts = len(used) > len(schema.partition)
     equal = [comparable(condition.values[0]) for condition in (used[:-1] if sorts else used)]
     if index is None:
-        prefix, mark = table.collection_prefix(equal[0]), SORT_MARK
+        prefix, separator = table.collection_prefix(equal[0]), SORT_SEPARATOR
     else:
-        prefix, mark = b"".join([escaped(part) + PART_END for part in equal]), b""
+        prefix, separator = b"".join([escaped(part) + PART_END for part in equal]), b""
     if not sorts:
         return KeyRange(prefix)
     operator, values = used[-1]
-    parts = [mark + (escaped(part) if index else part) for part in map(comparable, values)]
+    parts = [separator + (escaped(part) if index else part) for part in map(comparable, values)]
     if operator == "begins_with":
         stem = parts[0].rstrip(b"\xff")
         return KeyRange(prefix, parts[0], stem and stem[:-1] + bytes([stem[-1] + 1]))
-    # The places of a value begin at part + `first`, and end before part + `end`.
+    # The places of the items with one value range from part + `first` to just before part + `end`.
     first, end = (PART_END, b"\x00\x02") if index else (b"", b"\x00")
     start = b"" if operator in ("<", "<=") else parts[0] + (end if operator == ">" else first)
     stop = b"" if operator in (">", ">=") else parts[-1] + (first if operator == "<" else end)

@@ -1,18 +1,19 @@
-"""Gives a stream the writes that were under way while it was enabled.
+"""Adds stream records for writes that were in flight while the stream was enabled.
 
-A node writes without a record while its description of the table has no stream. Enabling a stream waits until these
-descriptions have expired, but a write can take effect later: its node may stall, and a proposal that only one replica
-has can be decided at any time. A reader that has scanned the table since would never see that write. So the item gets a
-record afterwards:
+A node writes without a record while its cached description has no stream. Enabling a stream waits until those caches
+have expired, but a write can take effect later: its node may stall, and a proposal that only one replica has can be
+decided at any time. A reader that has scanned the table since would never see that write. So the item gets a record
+afterwards:
 
-- before the reply, if the write has ended after its description expired;
-- before the reply to a retry that finds its result in place, because its first attempt may have been such a write;
+- before the reply, if the write ends after its description has expired;
+- before the reply to a retry that finds its result already stored, because its first attempt may have been such a
+  write;
 - in the background, if the outcome of the write is unknown.
 
-No record is added if the item's latest one already leads to the present item: the first attempt, or another of these
-paths, has written it. If the earlier item is unknown, the record has the present item as both images.
+No record is added if the item's latest record already shows the current item. If the previous item is unknown, the
+record has the current item as both images.
 
-Rejected: checking the description in each write's commit, which would make every put a transaction on two keys.
+Checking the description in each commit would be simpler, but would make every put a transaction on two keys.
 """
 
 from __future__ import annotations
@@ -31,35 +32,37 @@ from quorate.data.tables.values import Item
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.crdt.changes import IF_ABSENT
 
-DOUBTS_MAX: Final = 10_000
-"""Of one node. After so many unknown outcomes, only the retries of further writes add their records."""
+IN_DOUBT_MAX: Final = 10_000
+"""The most in-doubt writes that a node remembers. Further ones get their records only if their clients retry."""
 _SEARCHES_MAX: Final = 4
-"""Each covers the pages that were filled during the one before. The transaction reads the rest."""
+"""How often a shard is searched before the transaction. Each search covers the pages that filled during the previous
+one."""
 _CANNOT_TELL: Final = Failure(
     "unknown", "an earlier attempt may be missing from the new stream, which a node of release 0.2.0 has written to"
 )
 
 
-def doubt(catalog: Catalog, table: Table, item: Item) -> None:
-    """Remember a write with an unknown outcome for `settle_doubts`."""
-    if len(catalog.doubts) < DOUBTS_MAX:
-        catalog.doubts.append((table, table.key_attributes(item)))
+def note_in_doubt(catalog: Catalog, table: Table, item: Item) -> None:
+    """Remember a write whose outcome is unknown, so that the next round of upkeep resolves it."""
+    if len(catalog.in_doubt) < IN_DOUBT_MAX:
+        catalog.in_doubt.append((table, table.key_attributes(item)))
 
 
-async def settle_doubts(database: Database, catalog: Catalog) -> None:
-    """Stops at the first temporary failure. That write is the last in the next round."""
-    for _ in range(len(catalog.doubts)):
-        session, (table, key) = Session(database), catalog.doubts.popleft()
-        failure = await session.outcome(_settle(session, catalog, table, key))
+async def resolve_in_doubt(database: Database, catalog: Catalog) -> None:
+    """Resolve this node's in-doubt writes. After a temporary failure, that write moves to the end, and the round
+    stops."""
+    for _ in range(len(catalog.in_doubt)):
+        session, (table, key) = Session(database), catalog.in_doubt.popleft()
+        failure = await session.outcome(_resolve(session, catalog, table, key))
         if failure is not None and failure.kind != "caller":
-            catalog.doubts.append((table, key))
+            catalog.in_doubt.append((table, key))
             return
         await session.pause()
 
 
-async def _settle(session: Session, catalog: Catalog, table: Table, key: Item) -> None:
+async def _resolve(session: Session, catalog: Catalog, table: Table, key: Item) -> None:
     if await _present(session, catalog, table) is not None:
-        # This changes no item. As a repeat it takes a new ballot, so the write is then either done or impossible.
+        # This changes no item, but takes a new ballot. Afterwards the in-doubt write is either done or can never be.
         await session.put(PutRequest(*table.key_of(key), delete=True, condition=IF_ABSENT, repeated=True))
         await record_if_missed(session, catalog, table, key)
 
@@ -67,7 +70,7 @@ async def _settle(session: Session, catalog: Catalog, table: Table, key: Item) -
 async def record_if_missed(
     session: Session, catalog: Catalog, used: Table, item: Item, change: tuple[Item | None, Item | None] | None = None
 ) -> None:
-    """Record an item that was written by the description `used`, if the table has got a stream since."""
+    """Add a record for an item that was written under the description `used`, if a stream has been enabled since."""
     table = await _present(session, catalog, used)
     if table is not None and table.stream not in (None, used.stream):
         await _record(session, catalog, table, item, change)
@@ -79,8 +82,9 @@ async def _present(session: Session, catalog: Catalog, used: Table) -> Table | N
 
 
 async def record_retry(session: Session, catalog: Catalog, table: Table, item: Item) -> None:
-    """For a retry that finds its result in place. An item without even a tombstone has not been written."""
-    tombstones_last = session.store.transactions().receipts_last_ms() >= limits.TOKEN_LIFETIME_MS
+    """Add the record for a retry that finds its result already stored. A key without even a tombstone was never
+    written."""
+    tombstones_last = session.store.transactions().receipts_last_ms() >= limits.TOKEN_TTL_MS
     if not tombstones_last or (await session.get(table.key_of(item))).context.clock:
         await _record(session, catalog, table, item, may_have_record=True)
 
@@ -93,9 +97,10 @@ async def _record(
     change: tuple[Item | None, Item | None] | None = None,
     may_have_record: bool = False,
 ) -> None:
-    """Add a record of what an item holds now, unless there is one. `change`: the item before and after the write.
+    """Add a record of the item's current state, unless its latest record shows that. `change` is (old item, new item).
 
-    If the write `may_have_record`, and the item's latest record does not show its result, the outcome is unknown.
+    `may_have_record` means that an earlier attempt may have added a record. If that cannot be told, the outcome is
+    unknown.
     """
     key, head = table.key_of(item), streams.head_for(table, item)
     assert head is not None, "the table has a stream"
@@ -122,7 +127,7 @@ async def _record(
 async def _search(
     session: Session, catalog: Catalog, table: Table, head: Key, key: Key
 ) -> tuple[streams.Record | None, int]:
-    """The item's latest record, and the first page that may have a later one."""
+    """Find the item's latest record. Also returns the number of the first page that could hold a later one."""
     latest, searched = None, 0
     for _ in range(_SEARCHES_MAX):
         found, number = await catalog.stream_search.latest(session, table, head, key, searched)

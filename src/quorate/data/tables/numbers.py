@@ -15,11 +15,11 @@ _NOT_NUMERIC: Final = "The parameter cannot be converted to a numeric value"
 _OVERFLOW: Final = "Number overflow. Attempting to store a number with magnitude larger than supported range"
 _PLAIN_INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,37}")
 _EXACT: Final = Context(prec=EXPONENT_MAX - EXPONENT_MIN + 2 * DIGITS_MAX)
-"""Holds the sum of any two numbers."""
+"""A decimal context with enough precision to add any two valid numbers exactly."""
 
 
 def canonical(text: str) -> str:
-    """The plain form of a number. Raises `TableError`."""
+    """Validate a number, and return it in plain notation without needless zeros. Raises `TableError`."""
     if _PLAIN_INTEGER.fullmatch(text):
         return text
     match = _NUMBER.fullmatch(text)
@@ -41,7 +41,7 @@ def canonical(text: str) -> str:
 
 
 def add(one: str, other: str) -> str:
-    """Raises `TableError` if the exact sum is no valid number."""
+    """The exact sum of two numbers. Raises `TableError` if it is out of range or has too many digits."""
     return _result(_EXACT.add(Decimal(one), Decimal(other)))
 
 
@@ -52,12 +52,13 @@ def subtract(one: str, other: str) -> str:
 def _result(exact: Decimal) -> str:
     exact = _EXACT.normalize(exact)
     if len(exact.as_tuple().digits) > DIGITS_MAX:
-        raise invalid(_OVERFLOW)  # DynamoDB's message, although the magnitude may be fine.
+        raise invalid(_OVERFLOW)  # DynamoDB calls too many digits an overflow too.
     return canonical(str(exact))
 
 
 def size_of_number(text: str) -> int:
-    """One byte for each pair of digits, counted from the decimal point, one for the exponent, and one for a minus."""
+    """A number's size as DynamoDB counts it: one byte for each pair of digits (paired from the decimal point), one for
+    the exponent, and one for a minus sign."""
     if text.isdigit() and text[-1] != "0":
         return (len(text) + 3) // 2
     whole, _, fraction = text.lstrip("-").partition(".")

@@ -1,4 +1,4 @@
-"""Keeps commands on whole buckets from deleting a protected table, or from hiding any table.
+"""Stops commands on whole buckets from deleting a protected table, or from making a table unusable.
 
 These checks prevent mistakes. They are not atomic with the command that follows them.
 """
@@ -32,7 +32,7 @@ async def check_deletion(session: Session, buckets: Iterable[bytes]) -> None:
 
 
 async def check_properties(session: Session, bucket: bytes, changes: Mapping[str, str]) -> None:
-    """Raises `CallerError` if the changes would take `conflicts=none` from a table."""
+    """Raise `CallerError` if the changes would remove `conflicts=none` from a table's bucket."""
     hides = bucket.startswith(BUCKET_PREFIX) and changes.get("conflicts", "none").lower() != "none"
     if hides and await _table_in(session, bucket) is not None:
         raise CallerError(f"{_holds(bucket)}, which needs conflicts=none. Delete the table first")
@@ -47,9 +47,9 @@ async def _table_in(session: Session, bucket: bytes) -> Table | None:
     if not session.is_register(key):
         return None
     reader = session.fork()
-    reader.account = EVERYTHING  # The check also holds for a user who may not read the table.
+    reader.account = EVERYTHING  # The protection also applies to users who may not read the table.
     found = await reader.get(key)
     try:
         return _TABLES.decode(found.siblings[-1].value)
     except (IndexError, ValueError, RecursionError):
-        return None  # Anything else under this key must not make the bucket impossible to delete.
+        return None  # A foreign value under this key must not prevent deleting the bucket.

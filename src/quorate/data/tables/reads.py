@@ -21,15 +21,15 @@ from quorate.node.store import KeysRequest
 
 
 class Source(Protocol):
-    """Items in some order."""
+    """Supplies the items of a query or scan, a few at a time."""
 
     async def more(self, count: int) -> list[Item] | None:
-        """Up to `count` further items, possibly none. None: there are no more."""
+        """The next items, at most `count` and possibly none. Returns None at the end."""
         ...
 
 
 class Listing:
-    """The items in a listing of a table's keys."""
+    """A `Source` that lists a range of a table's keys."""
 
     def __init__(self, session: Session, request: KeysRequest) -> None:
         self._session = session
@@ -64,20 +64,22 @@ def query(session: Session, table: Table, keys: KeyRange, reverse: bool = False)
 
 class Page(NamedTuple):
     items: list[Item]
-    """Whole items, also of an index."""
+    """The whole items, even if they were read through an index."""
     size: int
-    """Of the items, or of their entries in the index."""
+    """The total size of the items, or of their projections if they were read through an index."""
     full: bool
-    """It has ended at a limit, so more items may follow."""
+    """True if the page has ended at a limit, so that more items may follow."""
 
 
 def weight(whole_size: int, entry_size: int) -> int:
-    """How much of a page an entry of an index fills. The whole item is in memory, so a share of that counts too."""
+    """The bytes that an index entry counts towards a full page. Its whole item is in memory, so a share of that counts
+    too."""
     return max(entry_size, whole_size // limits.ITEM_BYTES_PER_PAGE_BYTE)
 
 
 async def read_page(session: Session, source: Source, table: Table, index: Index | None, limit: int) -> Page:
-    """The next `limit` items that are in the index, or fewer if they reach 1 MB or take much memory."""
+    """Read up to `limit` items, and stop early if they reach 1 MB or take much memory. Items outside `index` are
+    skipped."""
     items: list[Item] = []
     size = filled = decoded_bytes = 0
     while (more := await source.more(limit - len(items))) is not None:
@@ -90,7 +92,7 @@ async def read_page(session: Session, source: Source, table: Table, index: Index
             size += entry_size
             whole_size = entry_size if entry is item else item_size(item)
             filled += weight(whole_size, entry_size)
-            if whole_size > limits.LONG_JSON_BYTES // 8:  # Its JSON may be eight times as long.
+            if whole_size > limits.LONG_JSON_BYTES // 8:  # An item's JSON can be eight times its size.
                 decoded_bytes += await reserve_decoded(session, item)
             if len(items) == limit or filled >= limits.PAGE_BYTES_MAX or decoded_bytes >= limits.PAGE_DECODED_BYTES_MAX:
                 return Page(items, size, full=True)
@@ -98,7 +100,7 @@ async def read_page(session: Session, source: Source, table: Table, index: Index
 
 
 async def snapshot(session: Session, keys: Sequence[Key]) -> list[GetResult]:
-    """What the keys held at one moment."""
+    """Read the keys in one transaction, so that all results are from the same moment."""
 
     async def body(inside: Session) -> list[GetResult]:
         return [await inside.get(key) for key in keys]

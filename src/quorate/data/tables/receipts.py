@@ -1,14 +1,14 @@
-"""Makes an update count once, at whichever nodes its client repeats it.
+"""Applies an update once, whichever nodes receive its retries.
 
-An update such as `ADD` gives another result if it runs twice. It therefore commits together with a *receipt*: the id of
-its request, and its reply. All receipts of an item are under one key. A receipt stays for ten minutes. The latest few
-stay until the item has had no such update for a day, so that a wrong clock does not remove them before their retries.
+An update such as `ADD` gives another result if it runs twice. So it commits together with a *completion record*, which
+has its request's id and its reply. All completion records of an item are under one key, and each is kept for ten
+minutes. The latest few are kept until the item has had no such update for a day, so that a wrong clock cannot remove
+them early.
 
-That key has a bounded size, so a busy item loses receipts early. A retry that finds none is applied only if none was
-lost in the last ten minutes. Otherwise its outcome is unknown.
+That key has a bounded size, so a busy item evicts records early. A retry that finds no record is applied only if none
+was evicted in the last ten minutes. Otherwise its outcome is unknown.
 
-Rejected: a key for each request, which would leave a tombstone for a day. Also receipts inside the item, which a put
-would erase.
+A key for each request would leave a tombstone for a day, and records inside the item would be erased by a put.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ from quorate.data.session import Failed, Session
 from quorate.data.tables import writes
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.expressions.syntax import Action, Call, Constant
-from quorate.data.tables.limits import TOKEN_LIFETIME_MS
+from quorate.data.tables.limits import TOKEN_TTL_MS
 from quorate.data.tables.storage import encode, load, store
 from quorate.data.tables.values import SETS, kind_of
 from quorate.data.tables.writes import Write, Written
 
-RECEIPTS_BYTES_MAX: Final = 16 * KIB
-"""Of one item: about 350 receipts with empty replies."""
+COMPLETIONS_BYTES_MAX: Final = 16 * KIB
+"""The limit on the completion records of one item. It holds about 350 with empty replies."""
 _LATEST_KEPT: Final = 32
-KEY_LIFETIME_MS: Final = 24 * 3_600_000
+KEY_TTL_MS: Final = 24 * 3_600_000
 REPLY_BYTES_MAX: Final = KIB
-_RECEIPT_BYTES: Final = 44
-"""Without its reply."""
+_COMPLETION_BYTES: Final = 44
+"""The size of a completion record without its reply."""
 _FORGOTTEN: Final = Failure(
     "unknown", "an earlier attempt may have been done, and the item has changed too often since to tell; read the item"
 )
@@ -46,29 +46,29 @@ Reply = dict[str, Any]
 
 class Attempt(msgspec.Struct):
     request_id: str
-    """The same for all attempts at a request."""
+    """The id that all attempts at one request share."""
     is_retry: bool
-    """An earlier attempt may have been done."""
-    has_receipt: bool = False
-    """It leaves one if it is done. `update_once` sets this."""
+    """True if an earlier attempt may have been applied."""
+    has_completion: bool = False
+    """True if the write stores a completion record when it commits. `update_once` sets this."""
 
 
-class _Receipt(msgspec.Struct, array_like=True, gc=False):
+class _Completion(msgspec.Struct, array_like=True, gc=False):
     request_id: str
     at_ms: int
     by_retry: bool
     reply: msgspec.Raw
 
 
-class _Receipts(msgspec.Struct):
-    """A stored format."""
+class _Completions(msgspec.Struct):
+    """The completion records of one item. This is a stored format."""
 
     lost_ms: int = 0
-    """The time of the latest receipt that was dropped for lack of room."""
-    kept: list[_Receipt] = []
+    """The time of the newest record that was evicted for lack of room."""
+    kept: list[_Completion] = []
 
 
-_RECEIPTS: Final = msgspec.json.Decoder(_Receipts)
+_COMPLETIONS: Final = msgspec.json.Decoder(_Completions)
 
 
 def are_needed(write: Write) -> bool:
@@ -79,7 +79,7 @@ def are_needed(write: Write) -> bool:
 def _is_repeatable(action: Action) -> bool:
     verb, path, operand = action
     if any(isinstance(part, int) for part in path.parts):
-        return False  # The list may grow or shrink.
+        return False  # Running it again could hit another element, because the list may have grown or shrunk.
     if isinstance(operand, Call) and operand.name == "if_not_exists" and operand.operands[0] == path:
         operand = operand.operands[1]
     return operand is None or (isinstance(operand, Constant) and (verb != "ADD" or kind_of(operand.value) in SETS))
@@ -88,8 +88,9 @@ def _is_repeatable(action: Action) -> bool:
 async def update_once(
     session: Session, catalog: Catalog, write: Write, attempt: Attempt, reply_of: Callable[[Written], Reply]
 ) -> Reply:
-    """The reply to this attempt, or to an earlier one that was done. `reply_of` may run several times."""
-    guard, attempt.has_receipt = _Guard(write, attempt, reply_of), True
+    """Apply the update unless an earlier attempt has, and return that attempt's reply. `reply_of` may run several
+    times."""
+    guard, attempt.has_completion = _Guard(write, attempt, reply_of), True
     await writes.write_guarded(session, catalog, write, guard)
     if isinstance(guard.outcome, Failure):
         raise Failed(guard.outcome)
@@ -97,51 +98,52 @@ async def update_once(
 
 
 class _Guard:
-    """A `writes.Guard`."""
+    """A `writes.Guard` that looks for the request's completion record, and stores it."""
 
     def __init__(self, write: Write, attempt: Attempt, reply_of: Callable[[Written], Reply]) -> None:
         bucket, item_key = write.key
         self.key = bucket, b"r" + item_key[1:]
         self.outcome: Reply | Failure = _FORGOTTEN
-        """Of the latest run of the transaction."""
+        """The result of the transaction's latest run."""
         self._attempt = attempt
         self._reply_of = reply_of
-        self._receipts = _Receipts()
+        self._completions = _Completions()
 
     async def stops(self, inside: Session) -> bool:
         request_id, is_retry = self._attempt.request_id, self._attempt.is_retry
-        self._receipts = receipts = await load(inside, self.key, _RECEIPTS) or _Receipts()
-        for receipt in receipts.kept:
-            # Of two first attempts, neither is a repeat: their client uses one id for many requests.
-            if receipt.request_id == request_id and (is_retry or receipt.by_retry):
-                reply: Reply | None = msgspec.json.decode(receipt.reply)
+        self._completions = completions = await load(inside, self.key, _COMPLETIONS) or _Completions()
+        for completion in completions.kept:
+            # If neither is a retry, they are different requests of a client that reuses its ids.
+            if completion.request_id == request_id and (is_retry or completion.by_retry):
+                reply: Reply | None = msgspec.json.decode(completion.reply)
                 self.outcome = _REPLY_LOST if reply is None else reply
                 return True
         self.outcome = _FORGOTTEN
-        return is_retry and inside.now_ms() - receipts.lost_ms < TOKEN_LIFETIME_MS
+        return is_retry and inside.now_ms() - completions.lost_ms < TOKEN_TTL_MS
 
     async def note(self, inside: Session, results: Sequence[Written]) -> None:
         self.outcome, now_ms = self._reply_of(results[0]), inside.now_ms()
         reply = encode(self.outcome)
-        new = _Receipt(
+        new = _Completion(
             self._attempt.request_id,
             now_ms,
             self._attempt.is_retry,
             msgspec.Raw(reply if len(reply) <= REPLY_BYTES_MAX else b"null"),
         )
-        await store(inside, self.key, _trimmed(self._receipts, new), KEY_LIFETIME_MS)
+        await store(inside, self.key, _trimmed(self._completions, new), KEY_TTL_MS)
 
 
-def _trimmed(receipts: _Receipts, new: _Receipt) -> _Receipts:
-    """Recent receipts of retries stay, because their first attempts may still arrive. `stops` bounds their number."""
-    recent = [one for one in receipts.kept[:-_LATEST_KEPT] if new.at_ms - one.at_ms < TOKEN_LIFETIME_MS]
-    recent += [*receipts.kept[-_LATEST_KEPT:], new]
-    excess = sum([_RECEIPT_BYTES + len(one.reply) for one in recent]) - RECEIPTS_BYTES_MAX
-    lost_ms, kept = receipts.lost_ms, []
-    for receipt in recent:
-        if excess > 0 and (not receipt.by_retry or new.at_ms - receipt.at_ms >= TOKEN_LIFETIME_MS):
-            excess -= _RECEIPT_BYTES + len(receipt.reply)
-            lost_ms = max(lost_ms, receipt.at_ms)
+def _trimmed(completions: _Completions, new: _Completion) -> _Completions:
+    """Add a record, and evict old ones. Recent records of retries are never evicted, because their first attempts may
+    still arrive. `stops` bounds their number."""
+    recent = [one for one in completions.kept[:-_LATEST_KEPT] if new.at_ms - one.at_ms < TOKEN_TTL_MS]
+    recent += [*completions.kept[-_LATEST_KEPT:], new]
+    excess = sum([_COMPLETION_BYTES + len(one.reply) for one in recent]) - COMPLETIONS_BYTES_MAX
+    lost_ms, kept = completions.lost_ms, []
+    for completion in recent:
+        if excess > 0 and (not completion.by_retry or new.at_ms - completion.at_ms >= TOKEN_TTL_MS):
+            excess -= _COMPLETION_BYTES + len(completion.reply)
+            lost_ms = max(lost_ms, completion.at_ms)
         else:
-            kept.append(receipt)
-    return _Receipts(new.at_ms if excess > 0 else lost_ms, kept)
+            kept.append(completion)
+    return _Completions(new.at_ms if excess > 0 else lost_ms, kept)

@@ -55,7 +55,7 @@ async def wait_to_decode(session: Session, found: GetResult) -> None:
 
 
 async def reserve_decoded(session: Session, item: Item) -> int:
-    """Count a large item that the request keeps in the clients' memory. Returns the bytes, or raises `Failed`."""
+    """Count a large decoded item in the clients' memory, and return its bytes. Raises `Failed` if there is no room."""
     size = (await session.database.long_steps.run(measured(encode(item)))).decoded_bytes
     session.reserve(size)
     return size
@@ -69,7 +69,7 @@ class Undecoded:
         self.results: deque[GetResult] = deque()
 
     async def some(self) -> list[Item]:
-        """The next ones. Other requests run before a long step."""
+        """Decode the next few items. If that is a long step, other requests run first."""
         taken, size = [], 0
         while self.results and size <= _DECODED_TOGETHER_BYTES:
             taken.append(self.results.popleft())
@@ -80,7 +80,7 @@ class Undecoded:
 
 
 async def store(session: Session, key: Key, document: object, ttl_ms: int = 0) -> None:
-    """None deletes the key. A `ttl` of the bucket does not apply."""
+    """Store a document as JSON, or delete the key if it is None. The bucket's default TTL does not apply."""
     if document is None:
         await session.put(PutRequest(*key, delete=True))
     else:
@@ -88,7 +88,8 @@ async def store(session: Session, key: Key, document: object, ttl_ms: int = 0) -
 
 
 async def transact(session: Session, keys: Sequence[Key], body: Callable[[Session], Operation[T]]) -> T:
-    """`atomically`, for a body that may raise `TableError` before its first write. The error keeps its type."""
+    """Like `atomically`, but a `TableError` that the body raises before its first write reaches the caller
+    unchanged."""
 
     async def guarded(inside: Session) -> T | TableError:
         try:

@@ -1,9 +1,10 @@
-"""Finds the latest record of an item, however far back in its shard.
+"""Finds an item's latest record in a stream, however old it is.
 
-Full pages never change. So a node reads each of them once, and keeps a short hash of the key of each record. Further
-searches read only the pages that have the item's hash.
+Full pages never change. So a node reads each of them once, and keeps a short hash of each record's key. Later searches
+read only the pages that have the item's hash.
 
-Rejected: a key for each item that names its latest record. It would slow down every write for a few retries.
+A pointer from each item to its latest record would be simpler, but would slow every write for the sake of a few
+retries.
 """
 
 from __future__ import annotations
@@ -23,38 +24,39 @@ from quorate.data.transactions.locks import KeyLocks
 
 _PAGES_PER_STEP: Final = 16
 _ENTRY_BYTES: Final = 120
-"""The memory of a page's entry, without its hashes."""
+"""The memory that a remembered page takes, without its hashes."""
 
 
 class StreamSearch:
-    """Of one node."""
+    """Searches streams, and caches the key hashes of their pages. Each node has one."""
 
     def __init__(self) -> None:
         self._hashes: dict[tuple[str, Key], dict[int, bytes]] = {}
-        """(table's id, head) → number of a full page → the hashes of its keys."""
+        """(table id, head of the shard) → number of a full page → the concatenated hashes of its keys."""
         self._bytes = 0
         self._used_ms = 0.0
-        self._turns = KeyLocks()
-        """Searches of one shard take turns, so that they do not read the same pages."""
+        self._locks = KeyLocks()
+        """Lets only one search of a shard run at a time, so that two do not read the same pages."""
 
     def forget_if_idle(self, monotonic_ms: float) -> None:
-        if monotonic_ms - self._used_ms > limits.TOKEN_LIFETIME_MS:
+        if monotonic_ms - self._used_ms > limits.TOKEN_TTL_MS:
             self._hashes, self._bytes = {}, 0
 
     async def latest(
         self, session: Session, table: Table, head: Key, key: Key, first_page: int
     ) -> tuple[streams.Record | None, int]:
-        """The item's latest record from `first_page` on, and the number of the page that was the head."""
+        """Find the item's latest record in the pages from `first_page` on. Also returns the page number of the shard's
+        head."""
         number, records = await streams.head_records(session, head)
         found, end = streams.latest_of(table, key, records), number
         while found is None and end > first_page:
             pages = range(max(first_page, end - _PAGES_PER_STEP), end)
             await session.pause()
-            await steps.Wait[None](partial(self._turns.acquire, [head]))
+            await steps.Wait[None](partial(self._locks.acquire, [head]))
             try:
                 found, end = await self._search(session, table, head, key, pages), pages.start
             finally:
-                self._turns.release([head])
+                self._locks.release([head])
         return found, number
 
     async def _search(self, session: Session, table: Table, head: Key, key: Key, pages: range) -> streams.Record | None:
@@ -69,5 +71,5 @@ class StreamSearch:
             return streams.latest_of(table, key, records) if wanted in known.get(number, wanted) else None
 
         candidates = [number for number in reversed(pages) if wanted in known.get(number, wanted)]
-        # A session of its own: a failure here is no partly done command.
+        # Use a new session, so that a failure here is not reported as a partly done write.
         return next(filter(None, await for_each(session.fork(), candidates, read)), None)

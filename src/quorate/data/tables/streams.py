@@ -1,13 +1,11 @@
-"""A table's stream: every change once, in order for each item.
+"""A table's stream, which has every change once, and in order for each item.
 
-A change and its record commit in one transaction, so neither exists without the other. Each shard has a *head*, which
-holds its latest records. A full head becomes a numbered page, which expires after 24 hours. A record's position is its
-page and its place in that page, so a reader needs no listing.
+A change and its record commit in one transaction, so neither exists without the other. Each shard has a *head* key,
+which holds its latest records. A full head becomes a numbered page, which expires after 24 hours. A record's position
+consists of its page number and its offset in that page, so a reader needs no listing.
 
-All writers of a shard change its head. Those that wait at one node commit together (`writes`).
-
-Rejected: an outbox in each item, and a drainer. Writers would not share a key, but every proposal, repair and restore
-would have to carry outboxes, and a failed drainer would delay the stream.
+All writers of a shard change its head, and those that wait at one node commit together (`writes`). An outbox in each
+item would avoid that shared key, but every proposal, repair and restore would have to carry it.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ from quorate.data.tables.values import Item, item_size
 from quorate.node.indexes.item_keys import ordered
 
 PAGE_POSITIONS: Final = 1_000
-"""More than the records that fit into a page."""
+"""The positions that each page spans. No page can hold that many records."""
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -39,7 +37,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     new: Item | None = None
     expired: bool = False
     digest: int = 0
-    """Of the new item, in views that omit it. Release 0.2.0 ignores this field, and does not write it."""
+    """A hash of the new item, if the stream's view omits the item itself. Records from older releases lack it."""
 
     @property
     def size(self) -> int:
@@ -47,11 +45,11 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def hides_result(self) -> bool:
-        """True if nothing shows which item the change has left."""
+        """True if the record has neither the new item nor its hash, so that the result of the change is unknown."""
         return self.event != "REMOVE" and self.new is None and not self.digest
 
     def leads_to(self, item: Item | None) -> bool:
-        """True if the change is known to have left this item."""
+        """True if the record shows that the change resulted in `item`."""
         if item is None:
             return self.event == "REMOVE"
         return self.new == item or self.digest == _digest(item)
@@ -64,7 +62,7 @@ def _digest(item: Item) -> int:
 class _Page(msgspec.Struct):
     number: int = 0
     last_ms: int = 0
-    """The time of the latest record in the shard so far. Times never fall, whatever the clocks of the writers."""
+    """The time of the shard's latest record. Records never get an earlier time, whatever the clocks of the writers."""
     records: list[msgspec.Raw] = []
 
 
@@ -77,7 +75,7 @@ def head_key(table: Table, stream: Stream, shard: int) -> Key:
 
 
 def head_for(table: Table, item: Item) -> Key | None:
-    """The head that gets the changes of an item. None: the table has no enabled stream."""
+    """The head of the shard that records this item's changes, or None if the table has no enabled stream."""
     if table.stream is None:
         return None
     name, kind = table.schema.partition[0]
@@ -112,7 +110,8 @@ async def append(inside: Session, head: Key, records: Sequence[Record]) -> None:
     workspace = inside.workspace
     assert workspace is not None, "the caller runs a transaction"
     if full and workspace.lacks([_page_key(head, one.number) for one in full]):
-        # The batch runs again. Its later transactions may fill further pages, so ask for twice as many as so far.
+        # The batch will run again with these keys. Its later transactions may fill more pages, so request twice as
+        # many.
         filled = page.number - (decoded(workspace.reads[head], _PAGES) or _Page()).number
         workspace.lacks([_page_key(head, page.number + ahead) for ahead in range(filled - 1)])
     for one in full:
@@ -127,13 +126,13 @@ async def end_of(session: Session, head: Key) -> int:
 
 
 async def head_records(session: Session, head: Key) -> tuple[int, list[Record]]:
-    """The number that the head will have as a page, and its records."""
+    """The page number of a shard's head, and the records in it."""
     page = await load(session, head, _PAGES) or _Page()
     return page.number, [_RECORDS.decode(raw) for raw in page.records]
 
 
 async def page_records(session: Session, head: Key, number: int) -> list[Record]:
-    """Of a full page. An expired page has none."""
+    """The records in a full page. An expired page has none."""
     page = await _load_page(session, head, number) or _Page()
     return [_RECORDS.decode(raw) for raw in page.records]
 
@@ -143,7 +142,7 @@ def latest_of(table: Table, key: Key, records: Sequence[Record]) -> Record | Non
 
 
 async def position_at(session: Session, head: Key, at_ms: int = 0) -> int:
-    """The position of the first record that is kept, and is not older than `at_ms`."""
+    """The position of the first record that has not expired, and is not older than `at_ms`."""
     at_ms = max(at_ms, session.now_ms() - limits.STREAM_RETENTION_MS)
     found, low = await load(session, head, _PAGES) or _Page(), 0
     while low < found.number:
@@ -157,7 +156,8 @@ async def position_at(session: Session, head: Key, at_ms: int = 0) -> int:
 
 
 async def read(session: Session, head: Key, position: int, limit: int) -> tuple[list[tuple[int, Record]], int]:
-    """Records from `position` on, with their positions, and where to continue. Refuses records that have expired."""
+    """Read records from `position` on. Returns them with their positions, and the position at which to continue. Raises
+    `TableError` if they have expired."""
     latest = await load(session, head, _PAGES) or _Page()
     found: list[tuple[int, Record]] = []
     size = 0

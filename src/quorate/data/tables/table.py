@@ -2,12 +2,14 @@
 
     table                                   the description, as JSON
     i<schema>{<tag>}<length><pk>/<sk>       an item, as DynamoDB's JSON
-    r<schema>{<tag>}<length><pk>/<sk>       receipts of an item's updates (`data.tables.receipts`)
-    s<stream>.<shard>[.<page>]              records of a stream (`data.tables.streams`)
+    r<schema>{<tag>}<length><pk>/<sk>       the completion records of an item's updates (`completions`)
+    s<stream>.<shard>[.<page>]              the records of a stream (`streams`)
 
-The tag is a hash of the partition key, so its items are in one partition, in the order of their sort keys. `<schema>`
-is a hash of the key schema: a write meant for a deleted table cannot put a malformed item into its successor.
-The bucket holds all of a table, so a backup or export of the bucket restores it.
+The tag is a hash of the partition key, so items with the same partition key share a partition, and are in the order of
+their sort keys. `<schema>` is a hash of the key schema, so a late write to a deleted table cannot put a malformed item
+into a new table of that name.
+
+The bucket holds the whole table, so a backup or export of the bucket restores it.
 """
 
 from __future__ import annotations
@@ -28,16 +30,16 @@ from quorate.node.indexes.item_keys import ordered
 
 DESCRIPTION_KEY: Final = b"table"
 JSON_TYPE: Final = "application/json"
-SORT_MARK: Final = b"/"
+SORT_SEPARATOR: Final = b"/"
 KEY_MISMATCH: Final = "The provided key element does not match the schema"
 _NOT_VALID: Final = "One or more parameter values are not valid. "
 _NAME_HASH_LENGTH: Final = 20
 _SHORT_KEY: Final = limits.SORT_KEY_BYTES_MAX // 4
-"""A text of this length fits any key, whatever its characters."""
+"""A string of up to this length is within the size limit of any key, whatever its characters."""
 
 
 def bucket_of(name: str) -> bytes:
-    """A name that is too long for a bucket is cut, and ends with `~` and a hash."""
+    """The name of a table's bucket. If it would be too long, it is truncated, and ends with `~` and a hash."""
     bucket = BUCKET_PREFIX + name.encode()
     if len(bucket) <= BUCKET_NAME_BYTES_MAX:
         return bucket
@@ -51,7 +53,7 @@ class Attribute(NamedTuple):
 
 
 class KeySchema(msgspec.Struct, frozen=True):
-    """Only a global index may have several attributes in each part."""
+    """The partition key and sort key of a table or index. Only in a global index can they have several attributes."""
 
     partition: tuple[Attribute, ...]
     sort: tuple[Attribute, ...] = ()
@@ -69,12 +71,12 @@ class Index(msgspec.Struct, frozen=True, omit_defaults=True):
     """`ALL`, `KEYS_ONLY` or `INCLUDE`."""
     included: tuple[str, ...] = ()
     settings: dict[str, Any] = {}
-    """As in `Table`."""
+    """Parameters that are only stored and reported, like `Table.settings`."""
 
 
 class Stream(msgspec.Struct, frozen=True, omit_defaults=True):
     created_ms: int
-    """Unique among the streams of a table."""
+    """The creation time, which also identifies the stream within its table."""
     view: str
     shards: int
     disabled_ms: int = 0
@@ -90,18 +92,18 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
     schema: KeySchema
     indexes: tuple[Index, ...] = ()
     streams: tuple[Stream, ...] = ()
-    """The newest last. Only that one can be enabled."""
+    """The table's streams, from oldest to newest. Only the newest can be enabled."""
     ttl_attribute: str = ""
     protected: bool = False
-    """Against deletion."""
+    """True if deletion protection is on."""
     deleting: bool = False
     settles_ms: int = 0
-    """When all nodes know the latest change of the stream."""
+    """The Unix time from which all nodes know that the stream was last enabled or disabled."""
     tags: dict[str, str] = {}
     settings: dict[str, Any] = {}
-    """Parameters without an effect, such as `ProvisionedThroughput`. Tools expect to read them back."""
+    """Parameters that have no effect, such as `ProvisionedThroughput`. They are stored because tools read them back."""
     counts: dict[str, tuple[int, int]] = {}
-    """Index, or "" for the table → (items, bytes) at `counted_ms`."""
+    """(items, bytes) at `counted_ms`, for each index by name, and for the table under ""."""
     counted_ms: int = 0
 
     @cached_property
@@ -118,21 +120,21 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
 
     @cached_property
     def stream(self) -> Stream | None:
-        """The one that is enabled."""
+        """The enabled stream, if there is one."""
         return self.streams[-1] if self.streams and not self.streams[-1].disabled_ms else None
 
     def index(self, name: str) -> Index | None:
         return next((index for index in self.indexes if index.name == name), None)
 
     def collection_prefix(self, partition_key: bytes) -> bytes:
-        """What the keys of all items with this partition key begin with."""
+        """The common prefix of the stored keys of all items with this partition key."""
         tag = xxh3_64_hexdigest(partition_key)[:4].encode()
         return b"%b{%b}%b%b" % (self.item_prefix, tag, len(partition_key).to_bytes(2, "big"), partition_key)
 
     def key_of(self, item: Item) -> KeyName:
-        """Where a checked item or key is stored."""
+        """The bucket and key under which an item is stored. `item` needs only valid key attributes."""
         name, kind = self.key_schema[0]
-        key = self.collection_prefix(ordered(kind, item[name][kind])) + SORT_MARK
+        key = self.collection_prefix(ordered(kind, item[name][kind])) + SORT_SEPARATOR
         for name, kind in self.schema.sort:
             key += ordered(kind, item[name][kind])
         return self.bucket, key
@@ -142,14 +144,14 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
         return {name: item[name] for name, _ in attributes}
 
     def entry(self, item: Item | None, index: Index) -> Item | None:
-        """What an index holds of an item. None: the item is not in it."""
+        """The attributes of an item that an index projects, or None if the item is not in the index."""
         if item is None or not all(_fits(item, one, index.schema) for one in index.schema.attributes):
             return None
         if index.projection == "ALL":
             return item
         return self.key_attributes(item, index) | {name: item[name] for name in index.included if name in item}
 
-    # Each check raises `TableError`.
+    # The following checks raise `TableError`.
 
     def check_key(self, key: Item) -> None:
         for name, kind in self.key_schema:
@@ -181,7 +183,7 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
 
 
 def _fits(item: Item, attribute: Attribute, schema: KeySchema) -> bool:
-    """An item that is older than an index may hold a value that is no valid key."""
+    """True if the item has a valid value for this key of an index. Items that are older than the index may not."""
     text = item.get(attribute.name, {}).get(attribute.kind, "")
     if len(text) <= _SHORT_KEY:
         return bool(text)

@@ -41,7 +41,7 @@ class Upkeep:
 
     async def round(self) -> None:
         """Look after each table that is due. A table that fails waits for the next round."""
-        await late_writes.settle_doubts(self._database, self._catalog)
+        await late_writes.resolve_in_doubt(self._database, self._catalog)
         self._catalog.stream_search.forget_if_idle(self._database.clock.monotonic_ms())
         members = [member.number for member in self._node.ring().members if self._node.reachable(member.number)]
         buckets = self._catalog.buckets() if members and self._node.serves else []

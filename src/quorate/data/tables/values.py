@@ -38,13 +38,13 @@ _EMPTY_SETS: Final = {
     "BS": "Binary sets should not be empty",
 }
 _SHORT_NAME: Final = ATTRIBUTE_NAME_BYTES_MAX // 4
-"""A name of this length fits, whatever its characters."""
+"""An attribute name of up to this length is within the size limit, whatever its characters."""
 _ONE_TYPE: Final = "must contain exactly one of the supported datatypes"
 SEVERAL_TYPES: Final = f"Supplied AttributeValue has more than one datatypes set, {_ONE_TYPE}"
 
 
 class Checked(Value):
-    """A canonical value with its size, which need not be checked or measured again."""
+    """A value that has been validated, made canonical and measured, so that none of this is repeated."""
 
     __slots__ = ("size",)
     size: int
@@ -69,7 +69,7 @@ def malformed(found: object, expected: type) -> TableError:
 
 
 def check_name(name: str) -> None:
-    """Raises `TableError`."""
+    """Raise `TableError` if an attribute name is empty or too long."""
     if not name:
         raise invalid_parameter("Empty attribute name").formerly("Empty attribute name")
     if len(name) > _SHORT_NAME and text_size(name) > ATTRIBUTE_NAME_BYTES_MAX:
@@ -110,7 +110,8 @@ def checked(given: Any, depth: int = 1) -> Value:
 
 
 def checked_in_steps(given: Any, bytes_max: int) -> Divided[Checked]:
-    """`checked` for a large value, whose lists and maps it reuses. It stops as soon as the size exceeds `bytes_max`."""
+    """Like `checked`, in steps, for a large value. It changes the lists and maps of `given` in place, and raises as
+    soon as the size exceeds `bytes_max`."""
     value, size = yield from _in_steps(given, 1, bytes_max)
     result = Checked(value)
     result.size = size
@@ -118,7 +119,7 @@ def checked_in_steps(given: Any, bytes_max: int) -> Divided[Checked]:
 
 
 def _in_steps(given: Any, depth: int, bytes_max: int) -> Divided[tuple[Value, int]]:
-    """The canonical value and its size."""
+    """Validate a value in steps, and return its canonical form and its size."""
     kind, content = _only_member(given)
     if kind in ("L", "M") and depth <= NESTING_MAX:
         value, size = {kind: content}, 3 + len(content)
@@ -215,7 +216,7 @@ def _duplicates(kind: str, given: list[str]) -> TableError:
         if member in distinct:
             break
         distinct[member] = None
-    # The members before the first repeat are shown in their order as a set.
+    # Like DynamoDB, quote the members before the first duplicate in sorted order, and the rest as they were sent.
     members = [f'"{member}"' for member in set_of(kind, distinct)[kind] + given[len(distinct) :]]
     of_type, separator = ("of type BS", ",") if kind == "BS" else ("", ", ")
     message = f"{INVALID_PARAMETER}Input collection [%s]{of_type} contains duplicates."
@@ -227,7 +228,7 @@ def set_of(kind: str, members: Iterable[str]) -> Value:
 
 
 def comparable(value: Value) -> bytes:
-    """Bytes that sort like a string, number or binary."""
+    """Encode a string, number or binary as bytes that sort in DynamoDB's order."""
     ((kind, text),) = value.items()
     return ordered(kind, text)
 
@@ -242,7 +243,7 @@ def text_size(text: str) -> int:
 
 
 def item_size(item: Item | None) -> int:
-    """The size in bytes by which DynamoDB limits and bills."""
+    """An item's size in bytes, as DynamoDB counts it for limits and billing."""
     size = 0
     for name, value in item.items() if item else ():
         text = value.get("S")

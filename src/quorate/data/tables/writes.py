@@ -1,7 +1,7 @@
 """Changes items, one at a time or as a transaction.
 
-A put or delete that depends on nothing is one write of a register. Any other change is a transaction: it reads the
-items, decides, and commits them with their stream records if they are still as they were read.
+An unconditional put or delete that needs no old item and no stream record is a single write. Any other change is a
+transaction: it reads the items, computes the new ones, and commits them with their stream records if none has changed.
 """
 
 from __future__ import annotations
@@ -33,20 +33,20 @@ _ATTEMPTS: Final = 3
 
 
 class Write(NamedTuple):
-    """A checked request for one item."""
+    """A validated write of one item."""
 
     table: Table
     kind: int
     item: Item
-    """Of a put; otherwise the key."""
+    """The whole item for a put, and otherwise only its key attributes."""
     condition: Node | None = None
     actions: Sequence[Action] = ()
     reports_item: bool = False
-    """If the condition fails."""
+    """True if the error for a failed condition includes the stored item."""
     creates: bool = True
-    """An update creates an item that is absent."""
+    """True if an update creates the item when it is absent."""
     is_retry: bool = False
-    """An earlier attempt may have been done."""
+    """True if an earlier attempt may have been applied."""
 
     @property
     def key(self) -> Key:
@@ -59,22 +59,22 @@ class Written(NamedTuple):
 
 
 class Guard(Protocol):
-    """One more key of a transaction, which keeps it from being done twice."""
+    """An extra key in a transaction, which prevents the transaction from being applied twice."""
 
     @property
     def key(self) -> Key: ...
 
     async def stops(self, inside: Session) -> bool:
-        """True if the writes must not be done."""
+        """True if the writes must not be applied, usually because an earlier attempt has applied them."""
         ...
 
     async def note(self, inside: Session, results: Sequence[Written]) -> None:
-        """Record that they are done."""
+        """Store, in the same transaction, that the writes are applied."""
         ...
 
 
 class Cancelled(TableError):
-    """A transaction has done nothing. `errors` has the reason for each of its items, or None."""
+    """A transaction has written nothing. `errors` has the reason for each of its items, or None."""
 
     def __init__(self, errors: Sequence[TableError | None]) -> None:
         reasons = [_reason(error) for error in errors]
@@ -97,7 +97,7 @@ def _reason(error: TableError | None) -> dict[str, Any]:
 
 
 async def write_one(session: Session, catalog: Catalog, write: Write, needs_old: bool) -> Written:
-    """Without `needs_old`, the result may lack the old item. Raises `TableError`."""
+    """Apply one write. Without `needs_old`, the result may lack the old item. Raises `TableError`."""
     is_blind = write.kind in (PUT, DELETE_ITEM) and not needs_old and write.condition is None
     clock, until_ms = session.database.clock, catalog.current_until_ms(write.table)
     if is_blind and write.table.stream is None and clock.monotonic_ms() < until_ms:
@@ -116,7 +116,7 @@ async def write_one(session: Session, catalog: Catalog, write: Write, needs_old:
 
 
 async def write_guarded(session: Session, catalog: Catalog, write: Write, guard: Guard | None) -> list[Written] | None:
-    """`write_all` for one item. It raises the item's own error."""
+    """Like `write_all` for one item, but it raises the item's own error instead of `Cancelled`."""
     try:
         return await write_all(session, catalog, [write], guard)
     except Cancelled as cancelled:
@@ -126,7 +126,8 @@ async def write_guarded(session: Session, catalog: Catalog, write: Write, guard:
 async def write_all(
     session: Session, catalog: Catalog, writes: Sequence[Write], guard: Guard | None = None
 ) -> list[Written] | None:
-    """Do all writes, of different items, or none. None: the guard has stopped them. Raises `TableError`."""
+    """Apply all writes or none. They must be of different items. Returns None if the guard has stopped them. Raises
+    `TableError`."""
     session.resolve_ms = limits.RESOLVE_MS
     for _ in range(_ATTEMPTS):
         try:
@@ -142,7 +143,7 @@ async def write_all(
 def _note_failure(session: Session, catalog: Catalog, writes: Sequence[Write], error: Failed) -> None:
     for write in writes if session.has_written or error.failure.kind == "unknown" else ():
         if write.kind != CHECK:
-            late_writes.doubt(catalog, write.table, write.item)
+            late_writes.note_in_doubt(catalog, write.table, write.item)
 
 
 async def _renewed(session: Session, catalog: Catalog, write: Write) -> Write:
@@ -161,20 +162,21 @@ class _Transaction:
         self._heads = [None if write.kind == CHECK else streams.head_for(write.table, write.item) for write in writes]
         self._keys = sorted(self._item_keys) + ([] if guard is None else [guard.key])
         self._current_until_ms = 0.0
-        """Of the descriptions in the latest run of the body."""
+        """Until this time, the descriptions that the body's latest run has used are current."""
         self._looks_done = False
-        """The latest run was cancelled, but is a retry whose results are in place."""
+        """True if the latest run was cancelled, but is a retry whose results are already stored."""
         self._counted: set[Key] = set()
         self._decoded_bytes = self._stored_bytes = 0
         """The memory and the size of the large items that it has read, whose keys are `_counted`."""
 
     async def run(self, session: Session) -> list[Written] | None:
-        # Transactions that name the same keys share one commit. So the writers of a shard name only its head.
+        # Transactions that name the same keys share one commit. So writers name only their shards' heads, if there are
+        # any.
         heads = sorted({head for head in self._heads if head is not None})
         try:
             results = await transact(session, heads or self._keys, self._body)
         except Cancelled:
-            if self._looks_done:  # The first attempt may be why the condition fails.
+            if self._looks_done:  # The condition may fail only because the first attempt was applied.
                 await self._record_all_late(session, None)
             raise
         await self._record_all_late(session, results)
@@ -187,7 +189,8 @@ class _Transaction:
                 await self._record_late(session, write, None if results is None else results[at], is_late)
 
     async def _record_late(self, session: Session, write: Write, written: Written | None, is_late: bool) -> None:
-        """Add the record that a new stream may lack. `written` is None if an earlier attempt has stopped the write."""
+        """Add the record that a newly enabled stream may lack. `written` is None if an earlier attempt was applied
+        instead."""
         table = write.table
         is_repeat = written is None or (write.is_retry and written.old == written.new)
         if is_repeat and _has_new_stream(session, table):
@@ -200,12 +203,12 @@ class _Transaction:
     async def _body(self, inside: Session) -> list[Written] | None:
         assert inside.workspace is not None, "this is a transaction"
         if inside.workspace.lacks(self._keys):
-            return None  # The runner reads them, and runs this again.
+            return None  # The runner reads the missing keys, and runs the body again.
         self._current_until_ms = min([self._catalog.current_until_ms(write.table) for write in self._writes])
         if inside.database.clock.monotonic_ms() >= self._current_until_ms:
             raise _OldDescription
         trusted = inside.fork()
-        trusted.account = EVERYTHING  # No user needs a right to the tokens.
+        trusted.account = EVERYTHING  # Users need no rights to the guard's key.
         if self._guard is not None and await self._guard.stops(trusted):
             return None
         results = await self._decide(inside)
@@ -265,7 +268,7 @@ class _Transaction:
 
 
 def _is_in_place(write: Write, item: Item | None) -> bool:
-    """True if the write is a retry, and would change nothing without its condition."""
+    """True if the write is a retry, and `item` is already what it would store."""
     try:
         return write.is_retry and _after(write, item, is_met=True) == item
     except TableError:
@@ -275,11 +278,11 @@ def _is_in_place(write: Write, item: Item | None) -> bool:
 def _has_new_stream(session: Session, table: Table) -> bool:
     """True if the first attempt at a retried write may be older than the stream."""
     was_enabled_later = table.stream is not None and table.settles_ms > 0
-    return was_enabled_later and session.now_ms() < table.settles_ms + limits.TOKEN_LIFETIME_MS
+    return was_enabled_later and session.now_ms() < table.settles_ms + limits.TOKEN_TTL_MS
 
 
 def _after(write: Write, old: Item | None, is_met: bool) -> Item | None:
-    """`is_met`: the write's condition holds."""
+    """The item after the write, or None if it is absent. Raises `TableError` unless the write's condition `is_met`."""
     if not is_met:
         fields = {"Item": old} if write.reports_item and old else {}
         raise TableError(CONDITION_FAILED, "The conditional request failed", **fields)
@@ -290,7 +293,7 @@ def _after(write: Write, old: Item | None, is_met: bool) -> Item | None:
     new = updated(old or write.item, write.actions)
     if is_too_large(new):
         raise invalid(TOO_LARGE)
-    # An item may be older than an index, and hold a value that the index cannot take.
+    # Check only the changed attributes: an item that is older than an index may hold values that the index refuses.
     touched = {action.path.parts[0] for action in write.actions}
     write.table.check_index_keys({name: value for name, value in new.items() if name in touched}, by_update=True)
     return new

@@ -1,7 +1,7 @@
 """Indexes the records that were stored before an index was created, and removes the rows of abandoned builds.
 
-Each step reads records and writes their rows in one turn of the loop, so no other write comes between. A record that is
-still queued gets its rows with its own batch.
+Each step reads records and writes their rows in one iteration of the event loop, so no other write comes in between. A
+record that is still in the commit queue gets its rows with its own batch.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from quorate.node.indexes.entries import IndexEntries
 log = logging.getLogger(__name__)
 
 RECORDS_PER_OPERATION: Final = 16
-"""For the admission of background work."""
+"""This many records count as one operation for the rate limit of background work."""
 REMOVED_ROWS_MAX: Final = 256
 RETRY_MS: Final = 5_000
 
 
 class Backfill:
-    """Of one node. It runs only while there is work."""
+    """A node's background task that builds indexes. It runs only while there is work."""
 
     def __init__(self, coordinator: Coordinator, entries: IndexEntries) -> None:
         self._ports = coordinator.ports
@@ -39,7 +39,7 @@ class Backfill:
         entries.on_work = self.wake
 
     def start(self) -> None:
-        """Raises `StorageError`."""
+        """Resume the work that was left when the node stopped. Raises `StorageError`."""
         if self._entries.builds or self._first_row(ROWS):
             self.wake()
 
@@ -62,11 +62,12 @@ class Backfill:
         self._running = False
 
     async def _round(self) -> bool:
-        """Advance all builds in turn, so that a large bucket does not delay a small one. False: try again later."""
+        """Advance all builds round-robin, so that a large bucket does not delay a small one. Returns False if it must
+        be retried."""
         failed: list[Build] = []
         while builds := [one for one in self._entries.builds.values() if one.position != DONE and one not in failed]:
             for build in builds:
-                if not await self._turn(SCAN_CHUNK_RECORDS):
+                if not await self._admitted(SCAN_CHUNK_RECORDS):
                     return False
                 try:
                     if self._entries.builds.get(build.index.id) is build:
@@ -81,8 +82,8 @@ class Backfill:
             log.error("cannot remove the entries of a dropped index: %s", error)
             return False
 
-    async def _turn(self, records: int) -> bool:
-        """Wait for admission. False if this node must not write."""
+    async def _admitted(self, records: int) -> bool:
+        """Wait until the rate limit admits this many records. Returns False if this node must not write."""
         await admission(self._ports, self._coordinator.load.background, max(1, records // RECORDS_PER_OPERATION))
         await pause(self._ports, 0)
         return not self._stopped and not self._coordinator.read_only_mode.reason
@@ -102,7 +103,8 @@ class Backfill:
             log.info("built index '%s' of bucket '%s'", build.index.name, build.bucket.decode(errors="replace"))
 
     def _walk(self, build: Build) -> Iterator[tuple[bytes, bytes | None]]:
-        """The bucket's records from the build's position on, and the beginning of each partition, without a record."""
+        """Yield the bucket's records from the build's position on. Each partition begins with a pair that has no
+        record, so that empty partitions count as work too."""
         partitions = self._coordinator.view.ring.partitions
         for partition in range(build.partitions_done(partitions), partitions):
             yield max(build.position, partition.to_bytes(2, "big")), None
@@ -112,7 +114,8 @@ class Backfill:
                     yield from self._ports.engine.scan(Space.DATA, begin, end)
 
     async def _remove_abandoned(self) -> bool:
-        """False if it was interrupted. It gives way to a new build."""
+        """Delete the rows of builds that no longer exist, until a new build needs work. Returns False if the node must
+        not write."""
         start = ROWS
         while not self._again and (row := self._first_row(start)):
             prefix = row[: len(ROWS) + BUILD_BYTES]
@@ -121,7 +124,7 @@ class Backfill:
                 rows = [key for key, _ in islice(self._ports.engine.scan(Space.META, row, start), REMOVED_ROWS_MAX)]
                 self._entries.write([(Space.META, key, None) for key in rows])
                 start = rows[-1]
-            if not await self._turn(SCAN_CHUNK_RECORDS):
+            if not await self._admitted(SCAN_CHUNK_RECORDS):
                 return False
         return True
 

@@ -1,7 +1,7 @@
-"""A build: one attempt of this store at an index or a change feed.
+"""A *build* is this node's local copy of one index or change feed.
 
-Its rows lie in the META space, which backups and hash trees leave out, and begin with the build's number. To start
-again, a node takes a new number, and removes the rows of the old one in the background.
+Its rows are in the META space, which backups and hash trees leave out, and begin with the build's number. To rebuild an
+index, a node takes a new number, and removes the old number's rows in the background.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ STATES: Final = b"index state "
 ROWS: Final = b"index rows "
 BUILD_BYTES: Final = 8
 DONE: Final = b"\xff\xff"
-"""As a backfill's position: above all storage keys."""
+"""The position of a finished backfill. It sorts after all storage keys."""
 
 
 class Build:
@@ -28,7 +28,7 @@ class Build:
         self.index = index
         self.prefix = ROWS + number
         self.position = position
-        """The records under smaller storage keys are indexed."""
+        """The backfill has indexed all records whose storage keys are smaller than this."""
 
     def partitions_done(self, partitions: int) -> int:
         return min(partitions, int.from_bytes(self.position[:2], "big"))
@@ -41,7 +41,7 @@ class Build:
         return b"%be%c%b" % (self.prefix, len(stored_bucket), stored_bucket)
 
     def row_of(self, key: bytes) -> bytes:
-        """The row that tells which entries a storage key has."""
+        """The key of the row that lists a record's current entries."""
         return self.prefix + b"t" + key
 
 
@@ -50,5 +50,6 @@ def state_key(index_id: int) -> bytes:
 
 
 def new_number(ports: Ports, index: Index) -> bytes:
-    """It includes the time, because a machine that starts from a snapshot repeats its random numbers."""
+    """A random number for a build. It includes the time, because a machine that starts from a snapshot repeats its
+    random numbers."""
     return xxh3_64_digest(ports.rng.token_bytes(BUILD_BYTES) + index.id.to_bytes(8, "big"), ports.clock.wall_ms())

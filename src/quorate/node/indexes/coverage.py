@@ -1,4 +1,4 @@
-"""Whether the replicas that have answered hold, together, every write that a get would see."""
+"""Checks that the replicas that answered a query together hold every write that a get would see."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from quorate.node.indexes.builds import Build
 def complete(
     coordinator: Coordinator, replica: Replica, build: Build, stored: bytes, asked: Iterable[int]
 ) -> list[int]:
-    """Those of the partitions for which this replica has all records of a stored bucket, and has indexed them."""
+    """The partitions in `asked` for which this replica has all records of a stored bucket, and has indexed them."""
     bucket, bootstrap = coordinator.view.bucket(stored), coordinator.bootstrap
     placements, done = bucket.placements, build.partitions_done(coordinator.view.ring.partitions)
 
@@ -23,7 +23,7 @@ def complete(
         return bootstrap.may_lack_keys(partition, bucket.scheme) or replica.abstains(partition, stored)
 
     found = [partition for partition in asked if partition < done and placements[partition].stores]
-    # The answer is the same for all partitions that are not being filled, and asking for each would cost the most.
+    # All partitions that are not bootstrapping give the same answer, so check only one of them.
     filled = next((partition for partition in found if partition not in bootstrap.partitions), None)
     if filled is not None and may_lack(filled):
         return []
@@ -37,8 +37,8 @@ def complete(
 def uncovered(
     coordinator: Coordinator, name: bytes, wanted: range, answers: Answers, building: str, needs_all: bool = False
 ) -> Failure | None:
-    """The failure if too few replicas of a partition have it in their answer. `building`: its message if a backfill is
-    the cause."""
+    """The failure to report if too few replicas have answered for some partition, or else None. `building` is its
+    message if the cause is an unfinished backfill."""
     bucket = coordinator.view.bucket(name)
     listed = {member: set(answer.partitions) for member, answer in answers.items()}
     for partition in wanted:

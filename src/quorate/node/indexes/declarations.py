@@ -1,6 +1,6 @@
-"""Which indexes a bucket has. The declarations are part of the ring, and each replica derives the entries itself.
+"""The declarations of a bucket's indexes. They are part of the ring, and each replica derives the entries itself.
 
-Like its properties, a bucket's indexes belong to its name. They cover every bucket epoch, so a load or a rollback
+Like its properties, a bucket's indexes belong to its name. They cover all epochs of the bucket, so a load or a rollback
 needs no backfill.
 """
 
@@ -20,7 +20,7 @@ from quorate.base.keyspace import check_bucket_name
 from quorate.base.ranges import Bucket, Hash
 
 INDEXES_MAX: Final = 32
-"""Of one bucket."""
+"""The limit on the indexes of one bucket."""
 INDEXED_BUCKETS_MAX: Final = 10_000
 NAME_CHARACTERS_MAX: Final = 255
 ATTRIBUTES_MAX: Final = 8
@@ -37,15 +37,15 @@ class Index(msgspec.Struct, frozen=True, array_like=True):
     """A hash's field, or a field of a JSON object. In JSON, dots lead into nested objects."""
     type: IndexType = "text"
     attributes: Annotated[tuple[tuple[_Name, _Name], ...], Meta(max_length=ATTRIBUTES_MAX)] = ()
-    """Instead of a field: the names and types of attributes of DynamoDB's items (`node.indexes.item_keys`)."""
+    """For a DynamoDB table, the names and types of the indexed attributes. `field` is then empty."""
     id: Hash = 0
-    """Differs each time that the index is created."""
+    """A number that differs each time that the index is created."""
     is_feed: bool = False
-    """It lists the keys by their last change instead (`node.indexes.feed_protocol`). Users do not see it as an
+    """True for a change feed, which is stored as an index of keys by their last change. Users do not see it as an
     index."""
 
     def check(self) -> None:
-        """Raise `CallerError` unless it can be declared."""
+        """Raise `CallerError` if the index's name or field is invalid."""
         if self == FEED:
             return
         if not _NAME.fullmatch(self.name):
@@ -60,7 +60,7 @@ class Index(msgspec.Struct, frozen=True, array_like=True):
 
 
 FEED: Final = Index("change feed", is_feed=True)
-"""No other index can have this name."""
+"""The declaration of a change feed. Its name has a space, so no user's index can have it."""
 
 IndexTable = Annotated[
     dict[Bucket, Annotated[tuple[Index, ...], Meta(max_length=INDEXES_MAX)]], Meta(max_length=INDEXED_BUCKETS_MAX)
@@ -69,12 +69,12 @@ NO_INDEXES: Final[IndexTable] = {}
 
 
 class IndexChange(msgspec.Struct, frozen=True):
-    """Repeating it changes nothing."""
+    """A request to create and drop indexes of a bucket. It is idempotent."""
 
     bucket: bytes
     create: Sequence[Index] = ()
     drop: Sequence[str] = ()
-    """Dropping comes first, so one change can replace an index."""
+    """The names of the indexes to drop. They are dropped first, so one change can replace an index."""
 
 
 def feed_change(bucket: bytes, on: bool) -> IndexChange:
@@ -86,7 +86,7 @@ def feed_in(indexes: Sequence[Index]) -> Index | None:
 
 
 def changed(table: Mapping[bytes, tuple[Index, ...]], change: IndexChange, version: int) -> IndexTable:
-    """The table of the ring with this `version`. Raises `CallerError`."""
+    """The declarations of all buckets after a change, for the ring with this `version`. Raises `CallerError`."""
     bucket = change.bucket
     check_bucket_name(bucket)
     kept = {index.name: index for index in table.get(bucket, ()) if index.name not in change.drop}
@@ -105,7 +105,7 @@ def changed(table: Mapping[bytes, tuple[Index, ...]], change: IndexChange, versi
 
 
 def named(indexes: Sequence[Index], name: str) -> Index:
-    """Raises `CallerError` if there is none."""
+    """The index with this name. Raises `CallerError` if there is none."""
     indexes = [index for index in indexes if not index.is_feed]
     for index in indexes:
         if index.name == name:

@@ -1,16 +1,15 @@
-"""The index entries of this replica. They are a function of its own records, and are written in the same batch.
+"""This replica's index entries. They are derived from its own records, and are written in the same batch.
 
-So repair, hints, transfers, restores and the removal of tombstones maintain the indexes without knowing of them.
-
-The rows of a build (`node.indexes.builds`):
+So repair, hints, transfers, restores and the removal of tombstones maintain the indexes without knowing about them. A
+build (`builds`) has these rows:
 
     "e"  stored bucket  term  key    → partition, length of the term
     "t"  storage key                 → the key's terms
 
-The second kind tells which entries a write replaces, even if the old record is damaged. A change feed is a build too,
-with other rows (`node.indexes.feed_list`).
+The second kind shows which entries a write replaces, even if the old record is damaged. A change feed is a build too,
+with other rows (`feed_list`).
 
-Invariant: while a build's state is stored, every write of the bucket updates its rows, or moves its backfill back.
+Invariant: while a build's state is stored, every write to the bucket updates its rows, or moves its backfill back.
 """
 
 from __future__ import annotations
@@ -43,13 +42,14 @@ log = logging.getLogger(__name__)
 
 LOOKED_AT_MAX: Final = 4_096
 LOOKED_AT_BYTES_MAX: Final = MIB
-"""These two bound one listing of entries."""
+"""One listing of entries examines at most this many rows and bytes."""
 _ENTRY: Final = Struct(">HH")
 _decode_terms: Final = msgspec.msgpack.Decoder(set[bytes]).decode
 
 
 class IndexEntries:
-    """Create it before the first record is written. The constructor and all methods may raise `StorageError`."""
+    """Maintains and lists the entries of all indexes. Create it before the first record is written. The constructor and
+    all methods may raise `StorageError`."""
 
     def __init__(
         self, ports: Ports, view: ClusterView, storage: NodeStorage, on_disk_failed: Callable[[StorageError], None]
@@ -62,7 +62,7 @@ class IndexEntries:
         self._declared: Mapping[bytes, tuple[Index, ...]] = {}
         self._of_bucket: dict[bytes, list[Build]] = {}
         self.builds: dict[int, Build] = {}
-        """By the index's id."""
+        """The current builds, by the id of their index."""
         self.on_work: Callable[[], None] = lambda: None
         """Called when there may be records to index, or rows to remove."""
         self._load()
@@ -87,7 +87,7 @@ class IndexEntries:
         return [(bucket, index) for bucket, indexes in self._view.metadata.indexes.items() for index in indexes]
 
     def follow_ring(self) -> None:
-        """Begin and end builds, as the ring declares."""
+        """Start and drop builds to match the indexes that the ring declares."""
         if self._view.metadata.indexes == self._declared:
             return
         builds = {
@@ -108,7 +108,7 @@ class IndexEntries:
         return Build(bucket, index, number, position)
 
     def write(self, batch: list[WriteOperation]) -> None:
-        """Write rows apart from the commit queue."""
+        """Write rows directly, bypassing the commit queue."""
         try:
             self._engine.write(batch)
         except StorageError as error:
@@ -116,7 +116,7 @@ class IndexEntries:
             raise
 
     def _derive(self, written: Sequence[tuple[bytes, bytes | None]]) -> list[WriteOperation]:
-        """The rows that change with a batch of records. It never raises."""
+        """The writes of index rows that belong in the same batch as these records. It never raises."""
         batch: list[WriteOperation] = []
         for key, stored in written:
             builds = self._of_bucket.get(bucket_name(key[3 : 3 + key[2]]))
@@ -131,7 +131,7 @@ class IndexEntries:
         return batch
 
     def changes(self, builds: Sequence[Build], key: bytes, stored: bytes | None) -> list[WriteOperation]:
-        """The writes after which the rows of `key` are those of the `stored` record."""
+        """The writes that bring the rows of `key` up to date with the `stored` record."""
         body, batch = self._body(key, stored), list[WriteOperation]()
         indexes = [build for build in builds if not build.index.is_feed]
         try:
@@ -146,7 +146,7 @@ class IndexEntries:
                 batch += build.changes(key, record) if isinstance(build, Feed) else ()
         except StorageError:
             raise
-        except Exception as error:  # A fault here must stop only the index, not the batch that holds the record.
+        except Exception as error:  # A bug here must stop only the index, and not the batch that holds the record.
             raise StorageError(f"its entries cannot be computed: {error!r}") from error
         return batch
 
@@ -154,7 +154,7 @@ class IndexEntries:
         try:
             return None if stored is None else unpack(key, stored)[2]
         except DamagedRecord:
-            self._storage.records.on_damaged(key)  # Repair writes it again, and so indexes it.
+            self._storage.records.on_damaged(key)  # Repair will write the record again, which indexes it.
             return None
 
     def _of_indexes(self, builds: list[Build], key: bytes, record: Record | None, body: bytes) -> list[WriteOperation]:
@@ -166,7 +166,7 @@ class IndexEntries:
         batch: list[WriteOperation] = []
         for build, row, old, found in zip(builds, rows, self._engine.get_many(Space.META, rows), possible, strict=True):
             terms = {term for term in found if len(term) <= TERM_BYTES_MAX}
-            # After damage to the row, old entries stay behind. Queries discard them.
+            # If the row is damaged, the old entries stay behind. Queries discard them.
             before = _decode_terms(raw) if old is not None and (raw := opened(old)) else set()
             if terms != before:
                 prefix = build.entries_prefix(bucket)
@@ -179,7 +179,8 @@ class IndexEntries:
     def listed(
         self, build: Build, bucket: bytes, partitions: set[int], span: Span, limit: int
     ) -> tuple[list[Entry], bytes]:
-        """The first entries of these partitions, and the last place that was looked at; empty: there are no more."""
+        """List the first entries of these partitions in a span. Also returns the last place that was examined, which is
+        empty if the span has no more entries."""
         self._storage.commits.flush()
         prefix = build.entries_prefix(bucket)
         begin, end = prefix + span.begin, prefix + span.end if span.end else prefix_end(prefix)

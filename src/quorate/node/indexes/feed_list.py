@@ -1,10 +1,9 @@
-"""This replica's list for a change feed (`node.indexes.feed_protocol`): an index of keys by the number of their last
-change.
+"""This replica's list for a change feed: an index of keys by the sequence number of their last change.
 
     "e"  stored bucket  number     → the entry
     "t"  storage key               → the entry's number, a hash of the record, and the timer
-    "x"  Unix time  storage key    → a timer: the value expires then, or the entry of a removed record ends
-    "h"                            → the last number, and the number at which each recent run ended
+    "x"  Unix time  storage key    → a timer: the value expires then, or the entry of a removed record does
+    "h"                            → the last number, and the number at which each recent run of the node ended
 
 A key has one entry, so the list grows with the bucket and not with its writes. An entry outlives its record by `grace`,
 because a tombstone that arrives late may be removed soon after.
@@ -32,7 +31,8 @@ from quorate.node.store import got
 from quorate.storage.documents import load_whole, sealed
 
 RUNS_KEPT: Final = 8
-"""A cursor from an earlier run reads this member's list from the beginning."""
+"""The number of this node's runs whose last numbers are kept. A cursor from an older run reads the list from its
+beginning."""
 LISTED_BYTES_MAX: Final = MIB
 _REMOVED: Final = 0
 
@@ -55,30 +55,30 @@ def _bytes(number: int) -> bytes:
 
 
 class Feed(Build):
-    """The constructor and all methods may raise `StorageError`."""
+    """The build of a change feed. The constructor and all methods may raise `StorageError`."""
 
     def __init__(self, ports: Ports, bucket: bytes, index: Index, number: bytes, position: bytes = b"") -> None:
         super().__init__(bucket, index, number, position)
         self._ports = ports
         head = load_whole(ports.engine, self.prefix + b"h")
-        if head is None and position:  # Its numbers are unknown, so it begins again.
+        if head is None and position:  # The last sequence number is lost, so start a new build.
             super().__init__(bucket, index, new_number(ports, index))
         ends: list[tuple[int, int]] = [] if head is None else msgspec.msgpack.decode(head, type=list[tuple[int, int]])
         self._ends = dict(ends[-RUNS_KEPT:])
         self._run = int.from_bytes(new_number(ports, index), "big")
         self._last = ends[-1][1] if ends else 0
         self.due_ms = 0
-        """No timer is earlier."""
+        """A lower bound on the time of the next timer."""
         ports.engine.write([self._head()])
 
     def _head(self) -> WriteOperation:
         return Space.META, self.prefix + b"h", sealed(_encode([*self._ends.items(), (self._run, self._last)]))
 
     def changes(self, key: bytes, record: Record | None) -> list[WriteOperation]:
-        """The writes after which the rows of `key` are those of `record` at this time."""
+        """The writes that bring the rows of `key` up to date with `record` and the current time."""
         now_ms, raw = self._ports.clock.wall_ms(), load_whole(self._ports.engine, self.row_of(key))
         old = _Row() if raw is None else _decode_row(raw)
-        # A register's ballot and intent are left out: they change without a change of the value.
+        # The hash leaves out a register's ballot and intent, because they can change while the value stays the same.
         content = _REMOVED if record is None else xxh3_64_intdigest(encode_record(record)) or 1
         is_due = 0 < old.due_ms <= now_ms
         if content == old.content and not is_due:
@@ -108,7 +108,7 @@ class Feed(Build):
         return self.prefix + b"x" + _bytes(due_ms) + key
 
     def due_timers(self, now_ms: int) -> Iterator[tuple[bytes, bytes]]:
-        """(row, storage key) of the timers that are due. The caller removes each one that it takes."""
+        """Yield (row, storage key) for each timer that is due. The caller must delete the rows that it consumes."""
         prefix = self.prefix + b"x"
         for row, _ in self._ports.engine.scan(Space.META, self._timer(self.due_ms, b""), prefix_end(prefix)):
             self.due_ms = int.from_bytes(row[len(prefix) : len(prefix) + 8], "big")

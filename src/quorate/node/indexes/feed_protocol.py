@@ -1,10 +1,10 @@
-"""Change feeds: what a reader asks of the members, and the cursor that records how far it has read each.
+"""The requests and cursors of change feeds.
 
 Each member lists a bucket's keys in the order in which they last changed in its own store. A reader follows all these
 lists, and reads each listed key. An acknowledged write is in the lists of several replicas, and every transfer lists it
 again. So a reader misses no key while members fail, join and leave, but it may get a key more than once.
 
-Rejected: one replicated log for each bucket. Writers would need a majority, also in always-writable buckets.
+A replicated log for each bucket is no alternative: writers would need a majority, even in always-writable buckets.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from quorate.base.limits import MEMBERS_MAX
 from quorate.base.ranges import Count, Hash, Key, Number
 
 NOW: Final = "now"
-"""As a cursor: only changes from this moment on."""
+"""The cursor that skips all earlier changes."""
 POLL_MS: Final = 100
 """How long a reader that has caught up waits before it asks again."""
 NO_FEED: Final = "the bucket has no change feed. Turn it on with `quorate feed on`"
@@ -31,18 +31,19 @@ _CHECK_BYTES: Final = 8
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
-    """In the list of one member."""
+    """A reader's position in one member's list."""
 
     run: Hash = 0
-    """Changes with each start of the member. After losing the end of its list, a member uses numbers again."""
+    """Identifies one start of the member. A member that loses the end of its list in a crash uses those numbers
+    again."""
     number: Count = 0
-    """Of the last entry that was read."""
+    """The number of the last entry that was read."""
 
 
 class FeedEntry(msgspec.Struct, frozen=True, array_like=True):
     number: Count
     time_ms: Count
-    """When the member listed it."""
+    """The Unix time at which the member listed the key."""
     key: Key
     expired: bool
 
@@ -51,25 +52,25 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True):
     feed: Hash
     bucket_epoch: Count
     complete_ms: Count
-    """The reader has had all changes up to this Unix time, or began then."""
+    """The Unix time up to which the reader has received all changes, or at which it began to read."""
     positions: Annotated[dict[Number, Position], msgspec.Meta(max_length=2 * MEMBERS_MAX)]
-    """By member. The list of a member that is missing here is read from its beginning."""
+    """The position in each member's list. A member that is missing here is read from the beginning."""
 
 
 class FeedRequest(msgspec.Struct, frozen=True):
     bucket: bytes
     cursor: Cursor
     limit: int
-    """For each member. 0: only where its list ends."""
+    """The most entries that each member returns. With 0, members return only the end of their lists."""
     timeout_ms: int = 0
 
 
 class FeedList(NamedTuple):
-    """What one member has listed."""
+    """The entries that one member has returned from its list."""
 
     entries: Sequence[FeedEntry]
     end: Position
-    """After these entries."""
+    """The position after these entries."""
     more: bool
 
 
@@ -79,7 +80,8 @@ def encode_cursor(cursor: Cursor) -> str:
 
 
 def decode_cursor(text: str) -> Cursor:
-    """Raises `CallerError`. A cursor with a wrong number would skip changes, so it has a checksum."""
+    """Parse a cursor, or raise `CallerError`. It has a checksum, because a damaged number would silently skip
+    changes."""
     try:
         raw = urlsafe_b64decode(text + "=" * (-len(text) % 4))
         if xxh3_64_digest(raw[:-_CHECK_BYTES]) == raw[-_CHECK_BYTES:]:
@@ -101,7 +103,7 @@ def advanced(cursor: Cursor, lists: dict[int, FeedList], read: set[bytes], now_m
 
 
 class Repeats:
-    """Lets a reader skip a state that it has just had from another replica's list. It keeps only hashes."""
+    """Remembers hashes of recently delivered states, so that a reader can skip the copies in other replicas' lists."""
 
     def __init__(self) -> None:
         self._states: dict[bytes, bytes] = {}

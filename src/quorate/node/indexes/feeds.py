@@ -1,7 +1,6 @@
-"""Collects the members' lists for a change feed (`node.indexes.feed_protocol`), and runs the timers of this node's
-lists.
+"""Collects the members' lists for a change feed, and runs the timers of this node's lists.
 
-Every reachable member is asked for all its entries, also those of other regions and of partitions that it is only
+Every reachable member is asked for all its entries, even members in other regions, and for partitions that it is still
 receiving. So a cursor means the same at every node and under every ring.
 """
 
@@ -35,7 +34,7 @@ BUILDING: Final = "the change feed is still listing the bucket's keys; `quorate 
 
 
 class Feeds:
-    """Of one node."""
+    """A node's part in change feeds: it asks the other members for their lists, and answers their requests."""
 
     def __init__(self, coordinator: Coordinator, replica: Replica, entries: IndexEntries) -> None:
         self._coordinator = coordinator
@@ -92,7 +91,7 @@ class Feeds:
         return FeedReply(question.id, Status.OK, partitions, list(listed.entries), listed.end, listed.more, is_building)
 
     def on_ring(self) -> None:
-        """Run the timers while there is a feed."""
+        """Start the timer task if the ring declares a feed. It ends when there is none."""
         if not self._running and self._feeds():
             self._running = True
             run(self._run_timers(), lambda _: None)
@@ -125,7 +124,7 @@ class Feeds:
         return is_declared and not self._stopped and not self._coordinator.read_only_mode.reason
 
     def _fire(self, feed: Feed) -> int:
-        """Look again at some keys whose timers are due. Returns how many. Raises `StorageError`."""
+        """Update the entries of some keys whose timers are due, and return their number. Raises `StorageError`."""
         batch: list[WriteOperation] = []
         keys: dict[bytes, None] = {}
         size_bytes, now_ms = 0, self._ports.clock.wall_ms()
@@ -138,6 +137,6 @@ class Feeds:
             if size_bytes >= SCAN_CHUNK_BYTES:
                 break
         if batch:
-            feed.due_ms = min(feed.due_ms, now_ms)  # The walk has not seen the timers in this batch.
+            feed.due_ms = min(feed.due_ms, now_ms)  # This batch may add timers that `due_timers` has not seen.
             self._entries.write(batch)
         return len(keys)

@@ -21,7 +21,7 @@ _COMPLEMENT: Final = bytes.maketrans(b"0123456789", b"9876543210")
 
 
 def ordered(kind: str, text: str) -> bytes:
-    """The bytes of a valid value of the type `S`, `N` or `B`."""
+    """Encode a valid value of the type `S`, `N` or `B` as bytes that sort like the value."""
     if kind == "S":
         return text.encode()
     if kind == "B":
@@ -36,12 +36,12 @@ def ordered(kind: str, text: str) -> bytes:
 
 
 def escaped(part: bytes) -> bytes:
-    """`part` without `PART_END` in it, in the same order."""
+    """Escape `part` so that it cannot contain `PART_END`. Escaping preserves the order."""
     return part.replace(b"\x00", b"\x00\xff")
 
 
 def term_of(item: Mapping[str, Any], attributes: Iterable[tuple[str, str]]) -> bytes | None:
-    """The place of an item in an index on these (name, type) pairs. None: the item is not in the index.
+    """The item's term in an index on these (name, type) pairs, or None if the item is not in the index.
 
     No term is a prefix of another one, so a term followed by the item's key sorts by term first.
     """

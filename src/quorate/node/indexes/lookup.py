@@ -3,8 +3,8 @@
 Each member has one ordered list for all its partitions, so a query costs it one seek. Every reachable replica is asked,
 and r of each partition must answer. So the entries include those of every write that a get would see.
 
-Rejected: asking only r replicas. That reaches nearly as many members, and one of these may have replaced a decided
-value with a proposal that is then lost.
+Asking only r replicas would reach nearly as many members, and one of them may have replaced a decided value with a
+proposal that is later lost.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ from quorate.node.messages import Message
 ATTEMPTS_MAX: Final = 3
 RING_DELAY_MS: Final = 20
 SPARE_ENTRIES: Final = 16
-"""A member lists its share of a page and this many more."""
+"""A member lists its expected share of a page, plus this many entries."""
 BUILDING: Final = "the index is still being built; `quorate index list` shows its progress"
 
 
 class Lookup:
-    """Both sides of it, on one node."""
+    """Asks the replicas for the entries of an index, and answers such requests from other nodes."""
 
     def __init__(self, coordinator: Coordinator, replica: Replica, rings: CurrentRing, entries: IndexEntries) -> None:
         self._coordinator = coordinator
@@ -54,7 +54,7 @@ class Lookup:
         ends_ms = clock.monotonic_ms() + (request.timeout_ms or self._ports.options.request_timeout_ms)
         for _ in range(ATTEMPTS_MAX):
             version = self._view.version
-            # A silent member may take half of the time. The caller needs the rest to read the keys.
+            # Wait at most half of the remaining time, because the caller needs the rest to read the keys.
             answers = await self._ask(request, max(1, int(ends_ms - clock.monotonic_ms()) // 2))
             wanted, needs_all = self._partitions(request), request.slot is not None
             failure = uncovered(self._coordinator, request.bucket, wanted, answers, BUILDING, needs_all)
@@ -76,10 +76,10 @@ class Lookup:
         view, peers, own = self._view, self._peers, self._ports.number
         bucket, wanted = view.bucket(request.bucket), self._partitions(request)
         asked: dict[int, list[int]] = {}
-        doubtful = {member for member in view.other_numbers if not peers.usable(member)}
+        unusable = {member for member in view.other_numbers if not peers.usable(member)}
         for partition in wanted:
             replicas = bucket.placements[partition].replicas
-            usable = [member for member in replicas if member not in doubtful] if doubtful else replicas
+            usable = [member for member in replicas if member not in unusable] if unusable else replicas
             for member in usable if len(usable) >= bucket.r else replicas:
                 asked.setdefault(member, []).append(partition)
         stored = view.bucket_epochs.live(request.bucket)
@@ -114,7 +114,8 @@ class Lookup:
         if build is None or not self._view.serves or self._coordinator.read_only_mode.broken:
             return IndexReply(question.id, Status.NOT_READY)
         try:
-            self._coordinator.storage.commits.flush()  # It may move the backfill back.
+            # Flush first, because a failure to index a record moves the backfill back.
+            self._coordinator.storage.commits.flush()
             partitions = complete(self._coordinator, self._replica, build, question.bucket, question.partitions)
             entries, upto = self._entries.listed(build, question.bucket, set(partitions), question.span, question.limit)
         except StorageError:

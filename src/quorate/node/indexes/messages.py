@@ -23,7 +23,7 @@ from quorate.node.indexes.queries import Entry, Place, Span
 
 
 class IndexAsk(PeerRequest, frozen=True, tag=130):
-    """List the first entries of an index in these partitions."""
+    """Asks a replica for the first entries of an index in these partitions."""
 
     bucket: Bucket
     index: Hash
@@ -34,10 +34,10 @@ class IndexAsk(PeerRequest, frozen=True, tag=130):
 
 class IndexReply(PeerReply, frozen=True, tag=131):
     partitions: Partitions = []
-    """Those that the sender can answer for."""
+    """The partitions that the sender has completely stored and indexed."""
     entries: Annotated[list[Entry], Meta(max_length=LIST_PAGE_KEYS_MAX)] = []
     upto: Place = b""
-    """The last place that it has looked at; empty: there are no more entries."""
+    """The last place that the sender has examined. It is empty if there are no more entries."""
     building: bool = False
 
 
@@ -49,23 +49,23 @@ class IndexProgressAsk(PeerMessage, frozen=True, tag=132):
 class IndexProgressReply(PeerMessage, frozen=True, tag=133):
     id: Count
     done: Annotated[dict[Hash, Small], Meta(max_length=INDEXES_MAX)]
-    """An index's id → how many partitions the sender has indexed."""
+    """The number of partitions that the sender has indexed, by the id of the index."""
 
 
 class FeedAsk(PeerMessage, frozen=True, tag=134):
-    """List the entries of a change feed after a position."""
+    """Asks a member for the entries of a change feed after a position."""
 
     id: Count
     bucket: Bucket
     feed: Hash
     after: Position
     limit: Annotated[int, Meta(ge=0, le=LIST_PAGE_KEYS_MAX)]
-    """0: only where the list ends."""
+    """The most entries to return. With 0, the reply has only the end of the list."""
 
 
 class FeedReply(PeerReply, frozen=True, tag=135):
     partitions: Partitions = []
-    """Those of which the sender has listed every change."""
+    """The partitions for which the sender's list has every change."""
     entries: Annotated[list[FeedEntry], Meta(max_length=LIST_PAGE_KEYS_MAX)] = []
     end: Position = Position()
     more: bool = False

@@ -1,4 +1,4 @@
-"""What a query asks of the replicas, and how their lists of entries become one."""
+"""The request that an index query sends to the replicas, and the merging of their answers."""
 
 from __future__ import annotations
 
@@ -13,47 +13,47 @@ from quorate.base.ranges import Key
 from quorate.node.indexes.declarations import IndexType
 
 TERM_BYTES_MAX: Final = 32 * KIB
-"""DynamoDB's longest terms have about 25 KB."""
+"""The limit on the length of a term. The longest terms of DynamoDB's indexes have about 25 KB."""
 
 Term = Annotated[bytes, Meta(min_length=1, max_length=TERM_BYTES_MAX)]
 Entry = tuple[Term, Key]
 Place = Annotated[bytes, Meta(max_length=TERM_BYTES_MAX + KEY_BYTES_MAX + 1)]
-"""A position in an index: a term followed by a key, or any byte string between two such."""
+"""A position in an index: a term followed by a key, or any byte string that sorts between two of those."""
 
 
 class Span(msgspec.Struct, frozen=True, array_like=True):
-    """The places with begin ≤ place < end. An empty `end` is no bound."""
+    """The places with begin ≤ place < end. An empty `end` means no upper bound."""
 
     begin: Place = b""
     end: Place = b""
     reverse: bool = False
 
     def after(self, place: bytes) -> Span:
-        """What is left after a place."""
+        """The rest of the span after `place`, in the direction of reading."""
         return Span(self.begin, place, True) if self.reverse else Span(place + b"\0", self.end)
 
 
 class EntriesRequest(msgspec.Struct, frozen=True):
     bucket: bytes
     index: int
-    """Its id."""
+    """The id of the index."""
     span: Span
     limit: int
     slot: int | None = None
-    """If it is set, all wanted keys have this slot, and every replica of it must answer."""
+    """If it is set, all wanted keys are in this slot, and every replica of the slot must answer."""
     timeout_ms: int = 0
 
 
 class EntriesPage(msgspec.Struct, frozen=True):
     entries: list[Entry]
-    """In order. Any of them may be outdated."""
+    """The entries in the order of the span. Any of them may be outdated."""
     rest: Span | None
-    """None: this was the last page."""
+    """The part of the span that has not been listed, or None if this was the last page."""
 
 
 def merged(lists: Sequence[tuple[Sequence[Entry], bytes]], span: Span, limit: int) -> EntriesPage:
-    """Merge the replicas' lists, as far as all have looked. Each comes with the last place that its replica has looked
-    at, which is empty if the list is complete."""
+    """Merge the replicas' lists, up to the place that all of them have reached. Each list comes with the last place
+    that its replica has examined, which is empty if the list is complete."""
     ends = [end for _, end in lists if end]
     end = (max if span.reverse else min)(ends, default=b"")
     by_place = {term + key: (term, key) for entries, _ in lists for term, key in entries}
@@ -73,7 +73,7 @@ class IndexDocument(msgspec.Struct, frozen=True):
     state: Literal["building", "ready"]
     """`ready`: every node that answered has indexed all its records."""
     progress: float
-    """From 0 to 1."""
+    """The share of the records that is indexed, from 0 to 1."""
 
 
 class IndexesDocument(msgspec.Struct, frozen=True):

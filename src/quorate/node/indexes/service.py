@@ -1,4 +1,4 @@
-"""The indexes as a node offers them (`node.store.Indexes`)."""
+"""The entry point to a node's indexes and change feeds. It implements the store's `Indexes` interface."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ Reply = Callable[[IndexesDocument | Failure], None]
 
 
 class IndexService:
-    """Of one node. The constructor raises `StorageError`."""
+    """Assembles the parts of this folder for one node. The constructor raises `StorageError`."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class IndexService:
         dispatch.register({IndexProgressAsk: self._on_progress_ask, IndexProgressReply: dispatch.on_reply})
 
     def start(self) -> None:
-        """Raises `StorageError`."""
+        """Start the background work. Raises `StorageError`."""
         self.backfill.start()
         self._feeds.on_ring()
 
@@ -117,7 +117,8 @@ class IndexService:
         found = await answers(self._peers, usable, lambda number: IndexProgressAsk(number, bucket), PROGRESS_TIMEOUT_MS)
         reports = {self._ports.number: self._partitions_done(bucket)} | {at: one.done for at, one in found.items()}
         missing = [member for member in others if member not in found]
-        # A silent member may still be building. One that is down counts only if queries cannot do without it.
+        # A connected member that does not answer may still be building. A disconnected one counts only if queries need
+        # it.
         silent = list(filter(self._peers.connected, missing)) if self._have_quorums(bucket, reports) else missing
         total = (len(reports) + len(silent)) * self._view.ring.partitions
         shown = {

@@ -1,9 +1,9 @@
-"""Terms: the byte strings under which an index lists a key. This is a stored format.
+"""Terms are the byte strings under which an index lists a key. This is a stored format.
 
-Terms sort as their values do, and none is a prefix of another. So a term followed by a key, a *place*, sorts by term.
+Terms sort as their values do, and none is a prefix of another. So a *place*, a term followed by a key, sorts by term.
 
-A replica lists a key under every term that a reader could come to see (`possible_terms`), whatever the time and
-whatever becomes of a transaction. A query keeps a hit only if a read of the key shows the term (`shown_terms`).
+A replica lists a key under every term that a reader could see (`possible_terms`), regardless of expiry and of how an
+open transaction ends. A query then reads the key, and uses only the terms that the read shows (`shown_terms`).
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ from quorate.node.store import got
 from quorate.node.transactions.intents import if_committed
 
 TEXT_BYTES_MAX: Final = 1_024
-"""Longer texts are ordered by their beginning. Queries take only shorter ones, so the cut changes no result."""
+"""Longer texts are indexed by their beginning. Queries accept only shorter values, so the truncation changes no
+result."""
 _EXPONENT_BIAS: Final = 1 << 62
 _COMPLEMENT: Final = bytes(range(255, -1, -1))
 _NO_JSON: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
@@ -38,7 +39,7 @@ _attribute: Final = msgspec.json.Decoder(dict[str, str]).decode
 
 
 def term_of(index: Index, text: bytes) -> bytes | None:
-    """The term of a field's value. None: the index is on numbers, and this is none."""
+    """The term for a field's value, or None if the index is on numbers and the value is not a number."""
     if index.type == "text":
         return escaped(text[:TEXT_BYTES_MAX]) + PART_END
     number = number_of(text)
@@ -54,14 +55,14 @@ def _ordered(number: Decimal) -> bytes:
 
 
 def shown_terms(index: Index, siblings: Sequence[Sibling], members: Members) -> set[bytes]:
-    """The terms of what a read has found. Raises `PagesMissing`."""
+    """The terms of the value that a read has returned. Raises `PagesMissing`."""
     return _of_documents(index, _documents(siblings)) | _of_hash(index, members)
 
 
 def possible_terms(
     indexes: Sequence[Index], key: bytes, stored: Record, pending: Pending | None, pages: PageSet
 ) -> list[set[bytes]]:
-    """For each index, the terms of a stored record. Raises `PagesMissing`."""
+    """For each index, all terms that a read of this stored record could show. Raises `PagesMissing`."""
     records = [stored]
     if pending is not None and pending.intent is not None and pending.intent.write:
         fields = {HASH + index.field.encode() for index in indexes}
@@ -115,7 +116,7 @@ def _of_item(index: Index, document: dict[str, msgspec.Raw]) -> bytes | None:
 
 
 def _members(record: Record, pages: PageSet) -> Members:
-    """What readers see until the record expires."""
+    """The members of a record's collection as readers see them, ignoring its expiry."""
     collection = got(record, 0, 0).collection
     if collection is None:
         return Members()
@@ -128,7 +129,7 @@ def _of_hash(index: Index, members: Members) -> set[bytes]:
 
 
 def _of_assignments(index: Index, record: Record, pages: PageSet) -> set[bytes]:
-    """Concurrent values of a field that have lost here. One of them may win after a merge with another replica."""
+    """The terms of all concurrent values of a field. One that loses here may win after a merge with another replica."""
     if index.attributes:
         return set()
     name, elements = HASH + index.field.encode(), elements_of_type(record.elements, HASH)

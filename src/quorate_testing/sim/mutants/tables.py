@@ -26,7 +26,7 @@ def the_items_of_a_transaction_commit_apart(patches: Patches) -> None:
     genuine = patches.replace(writes, "write_all", write_all)
 
 
-@mutant("An update leaves no receipt, so its retry at another node counts again.", ("once",), CALM, WHY)
+@mutant("An update leaves no completion record, so its retry at another node counts again.", ("once",), CALM, WHY)
 def updates_leave_no_receipts(patches: Patches) -> None:
     patches.replace(receipts, "are_needed", lambda write: False)
 

@@ -101,7 +101,7 @@ def test_a_retry_at_another_node_changes_nothing(expression: str, given: Documen
 
 def test_a_retry_is_refused_if_its_receipt_may_be_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retries, "KEPT_BYTES_MAX", 1_000)
-    monkeypatch.setattr(receipts, "RECEIPTS_BYTES_MAX", 300)
+    monkeypatch.setattr(receipts, "COMPLETIONS_BYTES_MAX", 300)
     client = Client(TableCluster(1))
     assert client.ask("overtaken", 2) == 200
     for invocation in "abcdef":
@@ -111,7 +111,7 @@ def test_a_retry_is_refused_if_its_receipt_may_be_lost(monkeypatch: pytest.Monke
 
 
 def test_a_retry_of_a_busy_item_is_done_if_this_node_has_refused_all_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(receipts, "RECEIPTS_BYTES_MAX", 0)
+    monkeypatch.setattr(receipts, "COMPLETIONS_BYTES_MAX", 0)
     client = Client(cluster := TableCluster())
     client.ask("earlier", 1)
     cluster.cut(1, 2)

@@ -1,1 +1,5 @@
-"""DynamoDB's expression language: `syntax` parses, `binding` resolves placeholders and checks, the others evaluate."""
+"""DynamoDB's expression language. Read `syntax` first, which defines the trees and parses expressions into them.
+
+`binding` replaces placeholders and validates a tree. `evaluation` and `updates` apply it to an item, which they never
+change in place. No module here does IO.
+"""

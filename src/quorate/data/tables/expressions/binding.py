@@ -1,4 +1,4 @@
-"""Replaces the placeholders of parsed expressions, and refuses what is wrong whatever the item holds."""
+"""Replaces the placeholders in parsed expressions, and refuses expressions that are invalid for any item."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ _PREDICATES: Final = {
     "begins_with": 2,
     "contains": 2,
 }
-"""Function → the number of its operands."""
+"""The functions that are conditions, each with its number of operands."""
 _CONDITION_FUNCTIONS: Final = {**_PREDICATES, "size": 1}
 _UPDATE_FUNCTIONS: Final = {"if_not_exists": 2, "list_append": 2}
 _NEED_A_PATH: Final = ("attribute_exists", "attribute_not_exists", "if_not_exists")
 _NEED_TWO: Final = (*syntax.COMPARATORS, "begins_with", "contains")
-"""These refuse the same path twice."""
+"""The operators and functions whose two operands must not be the same path."""
 _OPERAND_TYPES: Final[dict[str, tuple[str, ...]]] = {
     **dict.fromkeys(("<", "<=", ">", ">=", "BETWEEN"), SCALARS),
     **dict.fromkeys(("+", "-"), ("N",)),
@@ -174,14 +174,14 @@ def _named(parameter: str, bind: Callable[[], T]) -> T:
         raise invalid(f"Invalid {parameter}: {error}") from None
 
 
-def _check_placeholders(parameter: str, mark: str, given: Mapping[str, Any] | None) -> None:
+def _check_placeholders(parameter: str, sigil: str, given: Mapping[str, Any] | None) -> None:
     if given is not None and not given:
         raise invalid(f"{parameter} must not be empty")
     for key in given or ():
         if len(key) > limits.PLACEHOLDER_BYTES_MAX:
             too_long = f"The expression attribute map contains a key that is too long; size of key: {len(key)}"
             raise invalid(f"{parameter} contains invalid key: {too_long}")
-        if key[:1] != mark or not _PLACEHOLDER.fullmatch(key, 1):
+        if key[:1] != sigil or not _PLACEHOLDER.fullmatch(key, 1):
             raise invalid(f'{parameter} contains invalid key: Syntax error; key: "{key}"')
 
 
@@ -190,7 +190,7 @@ def _misused(function: str) -> BadExpression:
 
 
 def _known_type(node: Node) -> str:
-    """Empty if it depends on the item."""
+    """The type of an operand, or "" if it depends on the item."""
     if isinstance(node, Constant):
         return kind_of(node.value)
     return "N" if isinstance(node, Call) and node.name == "size" else ""
@@ -228,7 +228,7 @@ def _bad_bounds(rule: str, *bounds: Value) -> BadExpression:
 def _apart(paths: list[Path]) -> list[Path]:
     """Refuse paths of which one contains another, or which treat one value as both a map and a list."""
     through: dict[tuple[str | int, ...], Path] = {}
-    """The beginning of a path → the first path with it."""
+    """Each prefix of a path → the first path that has this prefix."""
     for path in paths:
         parts = path.parts
         for length in range(1, len(parts) + 1):

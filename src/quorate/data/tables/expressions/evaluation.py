@@ -44,7 +44,8 @@ def paths_in(node: Node) -> Iterator[Path]:
 
 
 def holds(condition: Node, item: Item) -> bool:
-    """An absent item is an empty one. A comparison with a missing value, or of two types, is false, except for `<>`."""
+    """True if the item meets the condition. Pass an empty item for an absent one. A comparison with a missing
+    attribute, or of different types, is false, except for `<>`."""
     assert isinstance(condition, Call), "a condition is an operator or a function"
     name, operands = condition.name, condition.operands
     if name == "NOT":
@@ -68,7 +69,7 @@ def holds(condition: Node, item: Item) -> bool:
 
 
 def holds_in_steps(condition: Node, item: Item) -> Divided[bool]:
-    """`holds`, one comparison in each step. Each can take as long as a pass over the item."""
+    """Like `holds`, with one comparison in each step, because each can take as long as a pass over the whole item."""
     assert isinstance(condition, Call), "a condition is an operator or a function"
     name, operands = condition.name, condition.operands
     if name == "NOT":
@@ -123,7 +124,8 @@ def _operand(node: Node, item: Item) -> Value | None:
 
 
 def project(item: Item, paths: Sequence[Path]) -> Item:
-    """The parts of an item that disjoint paths name. Elements of a list keep their order, and close ranks."""
+    """The parts of an item that these disjoint paths name. Selected elements of a list keep their order, without
+    gaps."""
     tree: dict[Any, Any] = {}
     for path in paths:
         value = find(item, path.parts)

@@ -1,8 +1,7 @@
-"""Parses expressions into trees. Placeholders stay as they are, so a tree is cached for all requests with its text.
+"""Parses expressions into trees. Placeholders are not replaced here, so one cached tree serves all requests with the
+same text. Size, operators and nesting are bounded before parsing.
 
-Size, operators and nesting are bounded before parsing.
-
-Rejected: a parser generator. DynamoDB's syntax errors quote the neighbouring tokens, and the grammar is ten rules.
+The parser is not generated, because its errors must quote the neighbouring tokens as DynamoDB's do.
 """
 
 from __future__ import annotations
@@ -31,13 +30,13 @@ class Placeholder(msgspec.Struct, frozen=True):
 
 
 class Constant(msgspec.Struct, frozen=True):
-    """A placeholder after binding."""
+    """A value in a tree. Binding turns each `Placeholder` into one."""
 
     value: Value
 
 
 class Call(msgspec.Struct, frozen=True):
-    """An operator or a function."""
+    """An operator or a function, applied to its operands."""
 
     name: str
     operands: tuple[Node, ...]
@@ -47,7 +46,7 @@ Node = Path | Placeholder | Constant | Call
 
 
 class Action(NamedTuple):
-    """One part of an update."""
+    """One `SET`, `REMOVE`, `ADD` or `DELETE` of a single path in an update."""
 
     verb: str
     path: Path
@@ -55,7 +54,7 @@ class Action(NamedTuple):
 
 
 class BadExpression(Exception):
-    """The message lacks the name of the parameter."""
+    """An expression is invalid. The caller adds the name of the parameter to the message."""
 
 
 COMPARATORS: Final = ("=", "<>", "<", "<=", ">", ">=")
@@ -115,7 +114,7 @@ class _Parser:
         self._tokens = [*[match[0] for match in self._matches], _END]
         self._at = 0
         self._enclosed: Node | None = None
-        """What the latest pair of parentheses contained."""
+        """The tree inside the last closed parentheses. It is kept to detect redundant ones."""
         _check_bounds(self._tokens)
 
     def whole(self, parsed: T) -> T:
@@ -129,7 +128,7 @@ class _Parser:
         return tuple(found)
 
     def condition(self, binding: int, may_be_operand: bool = False) -> Node:
-        """Parse up to the first operator that binds no tighter than `binding`."""
+        """Parse a condition, up to the first operator whose precedence is not above `binding`."""
         if self._take("NOT"):
             left: Node = Call("NOT", (self.condition(_NOT_BINDING),))
         elif self._take("("):

@@ -19,7 +19,7 @@ _BAD_PATH: Final = "The document path provided in the update expression is inval
 
 
 def updated(item: Item, actions: Sequence[Action]) -> Item:
-    """Raises `TableError`."""
+    """A copy of the item with the actions applied. Raises `TableError`."""
     assigned: list[tuple[tuple[Any, ...], Value]] = []
     removed: list[tuple[Any, ...]] = []
     assigned_bytes = 0
@@ -32,7 +32,7 @@ def updated(item: Item, actions: Sequence[Action]) -> Item:
             raise invalid(_BAD_PATH)
         if value is not None:
             assigned_bytes += value_size(value)
-            if assigned_bytes > ITEM_BYTES_MAX:  # Each action may copy the largest attribute.
+            if assigned_bytes > ITEM_BYTES_MAX:  # Stop early, because each action can copy the largest attribute.
                 raise invalid(TOO_LARGE)
             if len(parts) - 1 + depth_of(value) > NESTING_MAX:
                 raise invalid(TOO_DEEP)
@@ -52,7 +52,8 @@ def updated(item: Item, actions: Sequence[Action]) -> Item:
 
 
 def _own_container(item: Item, parts: tuple[Any, ...]) -> Any:
-    """The map or list in which a path ends. It and those above it become copies, because values are shared."""
+    """The map or list that contains the path's last part. It and its parents are copied first, because values are
+    shared."""
     container: Any = item
     for part in parts[:-1]:
         ((kind, content),) = container[part].items()
@@ -62,7 +63,7 @@ def _own_container(item: Item, parts: tuple[Any, ...]) -> Any:
 
 
 def _result(action: Action, before: Value | None, item: Item) -> Value | None:
-    """What the action's path holds afterwards."""
+    """The value at the action's path after the update, or None if the action removes it."""
     if action.operand is None:
         return None
     operand = _evaluate(action.operand, item)
