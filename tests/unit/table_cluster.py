@@ -14,7 +14,7 @@ from quorate.base import steps
 from quorate.data.database import Database
 from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
-from quorate.data.tables.receipts import Attempt
+from quorate.data.tables.completions import Attempt
 from quorate.data.tables.upkeep import Upkeep
 from quorate.node.users.users import EVERYTHING, Account
 from tests.unit.membership_cluster import MembershipCluster

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from quorate.api.http.entries import SetEdit, _apply
+from quorate.api.http.handlers.entries import SetEdit, _apply
 from quorate.data import entries
 from quorate.data.database import Database
 from quorate.data.session import Operation, Session

@@ -11,7 +11,7 @@ from quorate.api.dynamodb.shapes import Shape
 from quorate.data.rights import Need
 from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
-from quorate.data.tables.receipts import Attempt
+from quorate.data.tables.completions import Attempt
 from quorate.data.tables.table import Table
 
 Document = dict[str, Any]

@@ -33,9 +33,9 @@ from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
 from quorate.data.rights import Need
 from quorate.data.session import Operation, Session
 from quorate.data.tables.catalog import Catalog
+from quorate.data.tables.completions import Attempt
 from quorate.data.tables.errors import TableError
 from quorate.data.tables.limits import REQUEST_BYTES_MAX
-from quorate.data.tables.receipts import Attempt
 from quorate.data.tables.storage import encode
 from quorate.data.tables.upkeep import Upkeep
 from quorate.node.membership.secrets import ClusterSecret

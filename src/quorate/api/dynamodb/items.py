@@ -13,7 +13,7 @@ from quorate.api.dynamodb.capacity import CAPACITY, METRICS, Meter, collection_m
 from quorate.api.dynamodb.clauses import PLACEHOLDERS, PROJECTION, Clauses, clauses_of
 from quorate.api.dynamodb.shapes import Shape, one_of, structure, violations
 from quorate.data.session import Session
-from quorate.data.tables import receipts, writes
+from quorate.data.tables import completions, writes
 from quorate.data.tables.errors import TableError, invalid, invalid_parameter
 from quorate.data.tables.expressions.evaluation import project
 from quorate.data.tables.expressions.syntax import Constant
@@ -125,8 +125,8 @@ async def write_item(kind: int, call: Call, request: Document) -> Document:
         raise violations(str(error)) if error.kind == "ValidationException" else error from None
     write, session, catalog = await checked_write(call, parsed), call.session, call.catalog
     try:
-        if call.attempt is not None and write.actions and receipts.are_needed(write):
-            return await receipts.update_once(session, catalog, write, call.attempt, partial(_reply, request, write))
+        if call.attempt is not None and write.actions and completions.are_needed(write):
+            return await completions.update_once(session, catalog, write, call.attempt, partial(_reply, request, write))
         needs_old = wanted != "NONE" or request.get("ReturnConsumedCapacity", "NONE") != "NONE"
         return _reply(request, write, await writes.write_one(session, catalog, write, needs_old))
     except TableError as error:

@@ -18,7 +18,7 @@ from quorate.api.dynamodb.service import Reply
 from quorate.base import steps
 from quorate.base.limits import MIB
 from quorate.data.session import Operation
-from quorate.data.tables.receipts import Attempt
+from quorate.data.tables.completions import Attempt
 from quorate.data.tables.storage import encode
 
 KEPT_BYTES_MAX: Final = 16 * MIB

@@ -6,20 +6,7 @@ To add a route, write a handler, and add entries here and in `rights`. Responses
 
 from __future__ import annotations
 
-from quorate.api.http import (
-    buckets,
-    cluster,
-    dashboard,
-    elements,
-    entries,
-    feeds,
-    health,
-    indexes,
-    openapi,
-    operator_actions,
-    transactions,
-    values,
-)
+from quorate.api.http import openapi
 from quorate.api.http import parameters as p
 from quorate.api.http.call import Handler
 from quorate.api.http.documents import (
@@ -40,6 +27,19 @@ from quorate.api.http.documents import (
     ReplaceRequest,
     SiblingsDocument,
     WeightRequest,
+)
+from quorate.api.http.handlers import (
+    buckets,
+    cluster,
+    dashboard,
+    elements,
+    entries,
+    feeds,
+    health,
+    indexes,
+    operator_actions,
+    transactions,
+    values,
 )
 from quorate.api.http.problems import ProblemDocument
 from quorate.api.http.routing import Answer, Body, Route

@@ -23,9 +23,9 @@ from aiohttp.http import RawRequestMessage
 from quorate.api.http import heads
 from quorate.api.http.bodies import send
 from quorate.api.http.call import Call, answer_of, problem_answer
-from quorate.api.http.conditions import refuse_ignored_fields
 from quorate.api.http.connection import DynamoDbEndpoint, HttpConnection, ServerState
 from quorate.api.http.guard import credentials_in, login_problem
+from quorate.api.http.handlers.conditions import refuse_ignored_fields
 from quorate.api.http.parameters import parse_query, unescape
 from quorate.api.http.problems import Problem
 from quorate.api.http.rights import NEEDS

@@ -15,9 +15,9 @@ import msgspec
 
 from quorate.data.keys import Key
 from quorate.data.session import Session
+from quorate.data.tables.completions import KEY_TTL_MS, Attempt
 from quorate.data.tables.errors import TableError
 from quorate.data.tables.limits import TOKEN_TTL_MS
-from quorate.data.tables.receipts import KEY_TTL_MS, Attempt
 from quorate.data.tables.storage import load, store
 from quorate.data.tables.writes import Written
 from quorate.node.buckets.table_names import TOKEN_BUCKET

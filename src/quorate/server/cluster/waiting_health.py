@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock
 from quorate.api.http.call import Call
-from quorate.api.http.health import readyz
+from quorate.api.http.handlers.health import readyz
 from quorate.api.http.routes import HEALTH, ROUTES
 from quorate.api.http.server import HttpServer
 from quorate.node.store import Store

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from quorate.data.tables import receipts, streams, writes
+from quorate.data.tables import completions, streams, writes
 from quorate.node.indexes.entries import IndexEntries
 from quorate.node.indexes.feed_list import Feed
 from quorate_testing.sim.mutants.patches import Patches
@@ -27,8 +27,8 @@ def the_items_of_a_transaction_commit_apart(patches: Patches) -> None:
 
 
 @mutant("An update leaves no completion record, so its retry at another node counts again.", ("once",), CALM, WHY)
-def updates_leave_no_receipts(patches: Patches) -> None:
-    patches.replace(receipts, "are_needed", lambda write: False)
+def updates_leave_no_completion_records(patches: Patches) -> None:
+    patches.replace(completions, "are_needed", lambda write: False)
 
 
 @mutant("A key whose indexed field changes loses its old entry, and gets no new one.", ("index",), CALM, WHY)

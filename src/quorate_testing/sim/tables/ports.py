@@ -16,7 +16,7 @@ from quorate.data import feeds
 from quorate.data.database import Database
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.tables.catalog import Catalog
-from quorate.data.tables.receipts import Attempt
+from quorate.data.tables.completions import Attempt
 from quorate.node.node import Node
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.random_streams import SeededRng

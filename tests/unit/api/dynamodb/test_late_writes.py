@@ -10,7 +10,7 @@ import pytest
 
 from quorate.api.dynamodb.service import Reply
 from quorate.data.tables import limits, streams
-from quorate.data.tables.receipts import Attempt
+from quorate.data.tables.completions import Attempt
 from tests.unit.api.dynamodb.requests import BUCKET, call, stream
 from tests.unit.table_cluster import TABLE, Document, TableCluster, index, item, values
 

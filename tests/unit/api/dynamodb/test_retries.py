@@ -12,7 +12,7 @@ from quorate.api.dynamodb.call import Call
 from quorate.api.dynamodb.retries import Retries
 from quorate.base import steps
 from quorate.data.session import Operation, Session
-from quorate.data.tables import receipts
+from quorate.data.tables import completions
 from tests.unit.api.dynamodb.requests import add
 from tests.unit.table_cluster import TABLE, Document, TableCluster, item, values
 
@@ -30,7 +30,7 @@ class Client:
         headers = {"X-Amz-Target": target, "amz-sdk-invocation-id": invocation, "amz-sdk-request": f"attempt={attempt}"}
         body = json.dumps({"TableName": TABLE, "Key": item(pk=key), **self.update}).encode()
 
-        def run(attempt: receipts.Attempt | None) -> Operation[service.Reply]:
+        def run(attempt: completions.Attempt | None) -> Operation[service.Reply]:
             return service.respond(Call(Session(database), catalog, attempt=attempt), target, body)
 
         replies: list[service.Reply] = []
@@ -101,7 +101,7 @@ def test_a_retry_at_another_node_changes_nothing(expression: str, given: Documen
 
 def test_a_retry_is_refused_if_its_receipt_may_be_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retries, "KEPT_BYTES_MAX", 1_000)
-    monkeypatch.setattr(receipts, "COMPLETIONS_BYTES_MAX", 300)
+    monkeypatch.setattr(completions, "COMPLETIONS_BYTES_MAX", 300)
     client = Client(TableCluster(1))
     assert client.ask("overtaken", 2) == 200
     for invocation in "abcdef":
@@ -111,7 +111,7 @@ def test_a_retry_is_refused_if_its_receipt_may_be_lost(monkeypatch: pytest.Monke
 
 
 def test_a_retry_of_a_busy_item_is_done_if_this_node_has_refused_all_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(receipts, "COMPLETIONS_BYTES_MAX", 0)
+    monkeypatch.setattr(completions, "COMPLETIONS_BYTES_MAX", 0)
     client = Client(cluster := TableCluster())
     client.ask("earlier", 1)
     cluster.cut(1, 2)
@@ -155,7 +155,7 @@ def test_a_retry_counts_once_although_a_clock_is_wrong(wrong_node: int, hours: i
     assert client.count() == 2
 
 
-def transact(cluster: TableCluster, node: int, attempt: receipts.Attempt, amount: int = 1) -> int:
+def transact(cluster: TableCluster, node: int, attempt: completions.Attempt, amount: int = 1) -> int:
     replies = cluster.send(
         "TransactWriteItems", {"TransactItems": [add("a", amount)], "ClientRequestToken": "t"}, node, attempt=attempt
     )
@@ -173,22 +173,22 @@ def test_a_transaction_counts_once_although_a_clock_is_wrong(
     client = Client(cluster := TableCluster())
     cluster.ports[wrong_node].skew_ms = hours * 3_600_000
     for node, is_retry in enumerate(are_retries, start=1):
-        assert transact(cluster, node, receipts.Attempt("x", is_retry)) == 200
+        assert transact(cluster, node, completions.Attempt("x", is_retry)) == 200
     assert client.count() == 1
 
 
 def test_a_token_stops_other_requests_for_ten_minutes() -> None:
     client = Client(cluster := TableCluster(1))
-    statuses = [transact(cluster, 1, receipts.Attempt(name, False), n) for name, n in [("x", 1), ("y", 1), ("z", 2)]]
+    statuses = [transact(cluster, 1, completions.Attempt(name, False), n) for name, n in [("x", 1), ("y", 1), ("z", 2)]]
     assert (statuses, client.count()) == ([200, 200, 400], 1)
     cluster.wait(hours=0.2)
-    assert (transact(cluster, 1, receipts.Attempt("later", is_retry=True)), client.count()) == (200, 2)
+    assert (transact(cluster, 1, completions.Attempt("later", is_retry=True)), client.count()) == (200, 2)
 
 
 def test_a_retried_transaction_without_a_token_counts_once() -> None:
     client = Client(cluster := TableCluster())
     for node in (1, 2, 3):  # Of two first attempts, neither repeats the other.
-        attempt = receipts.Attempt("x", is_retry=node == 3)
+        attempt = completions.Attempt("x", is_retry=node == 3)
         replies = cluster.send("TransactWriteItems", {"TransactItems": [add("a", 1)]}, node, attempt=attempt)
         cluster.until(lambda: replies)  # noqa: B023
         assert replies[0].status == 200

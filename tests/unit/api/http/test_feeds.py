@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from quorate.api.http import feeds as http_feeds
+from quorate.api.http.handlers import feeds as http_feeds
 from quorate.base.failure import Failure
 from quorate.data import feeds
 from quorate.data.session import Failed

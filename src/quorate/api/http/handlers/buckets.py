@@ -22,8 +22,8 @@ from quorate.api.http.documents import (
     RangeEntry,
     name_of,
 )
+from quorate.api.http.handlers.siblings import documents_of
 from quorate.api.http.problems import Problem, of_failure
-from quorate.api.http.siblings import documents_of
 from quorate.base.failure import Failure
 from quorate.base.keyspace import check_tag
 from quorate.data import paged_reads

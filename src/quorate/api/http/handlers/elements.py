@@ -15,8 +15,8 @@ from multidict import CIMultiDict
 
 from quorate.api.http.bodies import read_body, send
 from quorate.api.http.call import Call, Result
+from quorate.api.http.handlers.siblings import CONTENT_TYPE_DEFAULT, SAFE_HEADERS
 from quorate.api.http.problems import Problem
-from quorate.api.http.siblings import CONTENT_TYPE_DEFAULT, SAFE_HEADERS
 from quorate.base.numbers import NUMBER_BYTES_MAX, Number, number_of, text_of
 from quorate.data import paged_reads
 from quorate.data.lifetimes import BUCKET, expiry_after

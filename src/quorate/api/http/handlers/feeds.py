@@ -15,9 +15,9 @@ from quorate.api.arguments import cursor
 from quorate.api.http.bodies import send
 from quorate.api.http.call import Call, ask, json_answer, json_headers
 from quorate.api.http.documents import Name, SiblingDocument, name_of
+from quorate.api.http.handlers.siblings import documents_of
 from quorate.api.http.parameters import Parameter
 from quorate.api.http.problems import Problem
-from quorate.api.http.siblings import documents_of
 from quorate.base.limits import HTTP_PIECE_BYTES
 from quorate.data import feeds
 from quorate.data.typed_values import siblings_of

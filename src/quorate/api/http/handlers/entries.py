@@ -17,8 +17,8 @@ from quorate.api.http import parameters as p
 from quorate.api.http.bodies import read_document, send
 from quorate.api.http.call import Call, json_answer, json_headers
 from quorate.api.http.documents import Name, Seconds, SiblingDocument, bytes_of, name_of
+from quorate.api.http.handlers.siblings import documents_of
 from quorate.api.http.problems import Problem
-from quorate.api.http.siblings import documents_of
 from quorate.base.errors import CallerError
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX
 from quorate.data import entries

@@ -17,9 +17,9 @@ from multidict import CIMultiDict
 
 from quorate.api.http.bodies import send
 from quorate.api.http.call import Call
+from quorate.api.http.handlers.siblings import documents_of
 from quorate.api.http.preconditions import Tags, is_unchanged
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, overloaded
-from quorate.api.http.siblings import documents_of
 from quorate.base.errors import CallerError
 from quorate.data import paged_reads
 from quorate.data.typed_values import siblings_of

@@ -8,9 +8,9 @@ import msgspec
 from aiohttp import web
 
 from quorate.api.http.bodies import read_document, send
-from quorate.api.http.buckets import entries_of
 from quorate.api.http.call import Call, ask, json_answer, json_headers
 from quorate.api.http.documents import RangeEntry
+from quorate.api.http.handlers.buckets import entries_of
 from quorate.api.http.parameters import Parameter
 from quorate.data import indexes
 from quorate.node.indexes.declarations import NAME_CHARACTERS_MAX, Index, IndexChange, IndexType

@@ -15,9 +15,9 @@ from msgspec.structs import replace
 from quorate.api.arguments import content_type
 from quorate.api.http.bodies import read_body
 from quorate.api.http.call import Call
-from quorate.api.http.conditions import is_conditional, unmet, write_if_met
+from quorate.api.http.handlers.conditions import is_conditional, unmet, write_if_met
+from quorate.api.http.handlers.siblings import answer
 from quorate.api.http.problems import Problem
-from quorate.api.http.siblings import answer
 from quorate.data import paged_reads, typed_puts
 from quorate.data.keys import condition_of_context
 from quorate.data.lifetimes import BUCKET
