@@ -229,7 +229,7 @@ def held_up_by(placements: JointPlacements, down: Collection[int], quorums: Sequ
     for pair, _, concerned in _concerned(placements, quorums):
         living = [number for number in pair[0] if number not in transition.stopped]
         away = [number for number in living if number in down]
-        sources = max(_sources(pair[0], living, quorum) for quorum in concerned)
+        sources = max(sources_needed(pair[0], living, quorum) for quorum in concerned)
         filled = transition.stage == Stage.READ_NEW
         if (not filled and len(living) - len(away) < sources) or len(away) > _readers_max(concerned):
             needed.update(dict.fromkeys(away, True))
@@ -258,7 +258,7 @@ def sources_awaited(
     living = [number for number in replicas if number not in lost]
     left = [number for number in living if number not in compared]
     in_reach = [number for number in left if number not in down]
-    if len(living) - len(left) >= max((_sources(replicas, living, quorum) for quorum in quorums), default=1):
+    if len(living) - len(left) >= max((sources_needed(replicas, living, quorum) for quorum in quorums), default=1):
         return [] if stays else in_reach
     return in_reach + [number for number in left if number in down]
 
@@ -327,11 +327,11 @@ def _lagging(
     living = [number for number in before if number not in transition.stopped]
     lagging = [number for number in living if confirmed.get(number, 0) < transition.since]
     if transition.stage == Stage.READ_OLD:
-        needed = max(_sources(before, living, quorum) for quorum in quorums)
+        needed = max(sources_needed(before, living, quorum) for quorum in quorums)
         return lagging, needed - (len(living) - len(lagging))
     return lagging, len(lagging) - _readers_max(quorums)
 
 
-def _sources(before: Sequence[int], living: Sequence[int], quorum: Quorum) -> int:
+def sources_needed(before: Sequence[int], living: Sequence[int], quorum: Quorum) -> int:
     """How many of the living replicas are in every W of them: o − W + 1, as far as there are so many."""
     return min(max(1, len(before) - quorum.before.w + 1), len(living))
