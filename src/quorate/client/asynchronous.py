@@ -20,13 +20,13 @@ from quorate.client.asynchronous_indexes import Index, ask_indexes
 from quorate.client.asynchronous_locks import Lock
 from quorate.client.asynchronous_transactions import Function, run_transaction
 from quorate.client.calls.asynchronous import AsyncCalls
-from quorate.client.connections.handshake import credentials
 from quorate.client.connections.tls import without_scheme
 from quorate.client.policy.leases import Lease
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
 from quorate.client.values import Codec, Got, always_outrun, got_of_reply, merged_value, not_met
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key
+from quorate.client.wire.credentials import credentials
 from quorate.client.wire.protocol import Command, Safety
 from quorate.dynamo.ring.ring import Ring
 

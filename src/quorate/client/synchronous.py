@@ -12,7 +12,6 @@ from typing import Any, TypeVar, overload
 from quorate.base.errors import CallerError, ConditionNotMet, OutcomeUnknown, Overloaded, QuorateError, Unavailable
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.client.calls.synchronous import SyncCalls
-from quorate.client.connections.handshake import credentials
 from quorate.client.connections.tls import without_scheme
 from quorate.client.policy.leases import Lease
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
@@ -24,6 +23,7 @@ from quorate.client.synchronous_transactions import Function, run_transaction
 from quorate.client.values import Codec, Got, always_outrun, got_of_reply, merged_value, not_met
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key
+from quorate.client.wire.credentials import credentials
 from quorate.client.wire.protocol import Command, Safety
 from quorate.dynamo.ring.ring import Ring
 

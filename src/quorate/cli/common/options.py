@@ -14,7 +14,7 @@ from quorate.base.errors import CallerError, Forbidden
 from quorate.base.keyspace import check_bucket_name, check_key
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.cli.connections.tls import tls_options
-from quorate.client.connections.handshake import credentials
+from quorate.client.wire.credentials import credentials
 from quorate.node.users.users import DEFAULT_USER, NO_ADMIN
 
 NODE_DEFAULT = "127.0.0.1:7401"

@@ -18,9 +18,9 @@ from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown, Overload
 from quorate.base.keyspace import DEFAULT_BUCKET
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.cli.connections.tls import encrypted
-from quorate.client.connections.handshake import login_arguments
 from quorate.client.connections.sockets import Connection
 from quorate.client.policy.pauses import Pauses
+from quorate.client.wire.credentials import login_arguments
 from quorate.client.wire.protocol import AttemptFailure, FailureKind, encode, failure_of_error
 from quorate.server.directory.json_files import reason
 from quorate.server.settings.addresses import parse_address

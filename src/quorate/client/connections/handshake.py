@@ -22,7 +22,6 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from quorate.base.errors import CallerError
 from quorate.client.connections.dns import not_connected
 from quorate.client.wire.commands import authentication_command, cluster_command, ping_command
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, failure_of
@@ -110,26 +109,3 @@ def _not_sent(message: str) -> AttemptFailure:
 # A password, with its user's name if that is not `default`.
 #
 # It is passed on like a plain password, because only the first command of a connection needs the name.
-
-
-class UserPassword(str):
-    """A password that also carries the name of its `user`."""
-
-    user: str
-
-
-def credentials(user: str | None, password: str | None) -> str | None:
-    """Combine `user` and `password` into one value. Raises `CallerError` if a user has no password."""
-    if not user:
-        return password
-    if password is None:
-        # The name is not shown: it may be the password, given in the wrong place.
-        raise CallerError("a user needs a password")
-    found = UserPassword(password)
-    found.user = user
-    return found
-
-
-def login_arguments(password: str) -> list[str]:
-    """Return the arguments of the AUTH command: the password, after the user's name if it has one."""
-    return [password.user, password] if isinstance(password, UserPassword) else [password]

@@ -25,8 +25,8 @@ from quorate.base.limits import (
     SEEDS_MAX,
     SLOTS,
 )
-from quorate.client.connections.handshake import login_arguments
 from quorate.client.values import Codec, Got, encode_value, got_of_reply
+from quorate.client.wire.credentials import login_arguments
 from quorate.client.wire.protocol import Command, Safety, encode, option
 from quorate.client.wire.ring_reply import Placement, RingReply
 from quorate.dynamo.ring.buckets import FOLLOW, TTL_S_MAX

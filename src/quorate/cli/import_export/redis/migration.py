@@ -34,7 +34,7 @@ from quorate.cli.import_export.redis.source import Shard, Source
 from quorate.cli.import_export.settings import REJECTS_SHOWN_MAX, RedisTls, Settings, check_own_files
 from quorate.cli.output.json_values import key_fields
 from quorate.cli.output.tables import progress_bar
-from quorate.client.connections.handshake import login_arguments
+from quorate.client.wire.credentials import login_arguments
 from quorate.server.directory.json_files import reason
 from quorate.server.settings.addresses import parse_address
 
