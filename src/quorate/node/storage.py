@@ -1,4 +1,4 @@
-"""All that lies between the protocol and the engine, put together."""
+"""The local storage of a full node: the paper's stores (`dynamo.versions.storage`), and those of all other features."""
 
 from __future__ import annotations
 
@@ -8,52 +8,30 @@ from typing import Any
 from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.errors import StorageError
 from quorate.base.node_ports import Ports
-from quorate.base.ports import Space
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.hints.store import HintStore
-from quorate.dynamo.repair.trees import Trees
 from quorate.dynamo.ring.view import BucketView, ClusterView
-from quorate.dynamo.versions.epochs import Epochs
-from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
-from quorate.dynamo.versions.new_versions import NewVersions
-from quorate.dynamo.versions.records import CommitCallback, RecordStore
+from quorate.dynamo.versions.record import Record
+from quorate.dynamo.versions.records import CommitCallback
+from quorate.dynamo.versions.storage import Storage
+from quorate.dynamo.versions.values import Values
 from quorate.node.buckets.lone_spans import LoneSpans
 from quorate.node.consensus.register_store import RegisterStore
+from quorate.node.crdt.arrivals import Arrivals
+from quorate.node.crdt.decoded_records import DecodedRecords
 from quorate.node.leases.completion_store import ReceiptStore
 from quorate.node.pages.replica.store import PageStore
+from quorate.node.retries.deduplication import has_list
 from quorate.node.retries.deduplication_store import DeduplicationStore
 from quorate.node.retries.recent_operations import RecentOperations
 from quorate.node.tombstones.stamp_store import StampStore
 from quorate.node.transactions.emptied_note import EmptiedNote
 from quorate.node.transactions.withheld import Withheld
-from quorate.storage.commit_queue import CommitQueue
-from quorate.storage.record_cache import RecordCache
+from quorate.node.values import NodeValues
 
 
-class NodeStorage:
-    """Of one node."""
-
-    __slots__ = (
-        "_view",
-        "began_empty",
-        "cache",
-        "commits",
-        "emptied",
-        "endings",
-        "epochs",
-        "first_actor",
-        "hints",
-        "hybrid_clock",
-        "lone_spans",
-        "new_versions",
-        "pages",
-        "receipts",
-        "records",
-        "registers",
-        "stamps",
-        "trees",
-        "withheld",
-    )
+class NodeStorage(Storage):
+    """Opens every store of a node. They share one commit queue, so a record and what belongs to it land together."""
 
     def __init__(
         self,
@@ -63,65 +41,42 @@ class NodeStorage:
         background: BackgroundAdmission,
         on_failure: Callable[[StorageError], None],
     ) -> None:
-        """`on_failure`: the disk has failed. Raises `StorageError`."""
-        engine, clock, options = ports.engine, ports.clock, ports.options
-        self._view = view
-        self.commits = CommitQueue(engine, ports.scheduler, on_failure)
-        self.stamps, self.receipts = StampStore(engine, self.commits), ReceiptStore(ports, self.commits)
-        self.epochs = Epochs(member=ports.number, engine=engine, clock=clock, rng=ports.rng, on_failure=on_failure)
-        self.cache = RecordCache(options.record_cache_bytes)
-        self.trees = Trees(
-            engine=engine,
-            commits=self.commits,
-            view=view,
-            background=background,
-            clock=clock,
-            scheduler=ports.scheduler,
-            fenced=lambda: read_only_mode.broken,
-            forget=self.cache.forget,
-            count=ports.count,
-        )
-        self.hybrid_clock = HybridLogicalClock(options.clock_skew_max_ms)
-        self.new_versions = NewVersions(
-            member=ports.number, epochs=self.epochs, hybrid_clock=self.hybrid_clock, clock=clock, view=view
-        )
+        super().__init__(ports, read_only_mode, view, background, on_failure)
+        engine = ports.engine
+        self.records.recent, self.records.arrivals = self.recent, self.arrivals
+        self.records.decoded, self.records.pages = self.decoded, self.pages
+        self.records.note_endings = self.note_endings
+        self.new_versions = self.versions
+        self.stamps = StampStore(engine, self.commits)
+        self.receipts = ReceiptStore(ports, self.commits)
         self.first_actor = 0
-        """While writes are lone: they must not continue an older actor than this. Otherwise 0."""
+        """While this node writes without contact to any member, the oldest actor that it may use. Otherwise 0."""
         self.lone_spans = LoneSpans(ports, view, self)
-        self.began_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
-        self._open_records(ports, view)
-
-    def _open_records(self, ports: Ports, view: ClusterView) -> None:
-        engine, clock, options, is_empty = ports.engine, ports.clock, ports.options, self.began_empty
-        self.pages = PageStore(self.commits, clock, ports.count)
-        self.endings = DeduplicationStore(engine, self.commits)
-        self.records = RecordStore(
-            pages=self.pages,
-            endings=self.endings,
-            commits=self.commits,
-            cache=self.cache,
-            trees=self.trees,
-            hybrid_clock=self.hybrid_clock,
-            clock=clock,
-            count=ports.count,
-            recent=RecentOperations(clock, is_empty, options.clock_skew_max_ms, options.grace_ms),
-        )
-        self.registers = RegisterStore(engine, self.commits, self.records, view, options.sync_transactions)
+        self.registers = RegisterStore(engine, self.commits, self.records, view, ports.options.sync_transactions)
         self.emptied = EmptiedNote(engine, view)
         self.withheld = Withheld(ports, view, self.registers.traced)
-        self.hints = HintStore(
+
+    def _open_values(self, ports: Ports) -> Values:
+        options = ports.options
+        self.pages = PageStore(self.commits, ports.clock, ports.count)
+        self.endings = DeduplicationStore(ports.engine, self.commits)
+        self.recent = RecentOperations(ports.clock, self.began_empty, options.clock_skew_max_ms, options.grace_ms)
+        self.arrivals = Arrivals()
+        self.decoded = DecodedRecords()
+        return NodeValues(self.pages, self.endings, self.recent, self.arrivals, self.decoded)
+
+    def _open_hints(self, ports: Ports) -> HintStore:
+        return HintStore(
             pages=self.pages,
-            engine=engine,
+            engine=ports.engine,
             commits=self.commits,
-            clock=clock,
-            bytes_max=options.hints_bytes_max,
+            clock=ports.clock,
+            bytes_max=ports.options.hints_bytes_max,
             endings=self.endings,
             count=ports.count,
         )
 
     def merge(self, key: bytes, body: bytes, bucket: BucketView, callback: CommitCallback, argument: Any) -> None:
-        """Take in a copy of a record that another node holds; `callback(argument, durable)` follows. Raises
-        `StorageError`, `PeerError`."""
         if self._view.discards(key):
             callback(argument, True)
         elif bucket.serialised:
@@ -129,6 +84,17 @@ class NodeStorage:
         else:
             self.records.merge(key, body, bucket.last_write_wins, bucket.synced, callback, argument)
 
-    def discards(self, key: bytes) -> bool:
-        """True if the record under `key` belongs to a dropped bucket epoch, and is not repaired any more."""
-        return self._view.discards(key)
+    def withholds_records(self) -> bool:
+        return self.withheld.may_hold_any()
+
+    def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:
+        return bucket.synced or (bucket.serialised and self.registers.syncs_copy(body))
+
+    def note_endings(self, key: bytes, new: Record) -> None:
+        """Store the deduplication entries of a local write. Call this before `new` is written under `key`."""
+        if has_list(new.siblings):
+            try:
+                old = self.records.previous(key)[0]
+            except StorageError:
+                old = None
+            self.endings.note(key, old, new)

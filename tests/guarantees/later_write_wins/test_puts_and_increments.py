@@ -12,7 +12,6 @@ from quorate.base.limits import ENDED_MAX
 from quorate.dynamo.quorum.messages import Conflict
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.node.batches.messages import WriteBatch
-from quorate.node.crdt.arrivals import Arrivals
 from quorate.node.crdt.changes import ADD, REMOVE, Change
 from quorate.node.crdt.elements import HASH
 from quorate.node.crdt.messages import ReadAfterPuts
@@ -223,7 +222,7 @@ def overtaken_put(conflicts: str, missed: str, meanwhile: str, delete=False, ske
     cluster.world.run(3)
     cluster.call(first, on_numbered_key(0, f"{meanwhile}; wait 3"))
     if forgets:
-        cluster.nodes[second].storage.records.arrivals = Arrivals()
+        cluster.nodes[second].storage.arrivals.__init__()
     cluster.held[second, third].clear()
     cluster.release(second, third)
     cluster.release(third, second)

@@ -16,22 +16,17 @@ from typing import Any, Final
 import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
-from quorate.base.ports import Clock
+from quorate.base.node_ports import Ports
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
-from quorate.dynamo.quorum.second_round import told
 from quorate.dynamo.repair.trees import Trees
 from quorate.dynamo.versions.actor import remembers
-from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.record import Record, encode_record, record_of_peer
+from quorate.dynamo.versions.values import Values
 from quorate.net.messages import NO_PREVIOUS
-from quorate.node.crdt.arrivals import NOTHING_KNOWN, Arrivals
+from quorate.node.crdt.arrivals import Arrivals
 from quorate.node.crdt.decoded_records import DecodedRecords
-from quorate.node.pages.conflicts import contest_if_paged
-from quorate.node.pages.layout import is_paged
 from quorate.node.pages.replica.store import PageStore
-from quorate.node.retries.deduplication import has_list, siblings_in
-from quorate.node.retries.deduplication_store import DeduplicationStore
 from quorate.node.retries.recent_operations import RecentOperations
 from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.envelope import digest_of, pack, unpack
@@ -49,46 +44,30 @@ CommitCallback = Callable[[Any, bool], None]
 class RecordStore:
     """Records by storage key, through the commit queue."""
 
-    __slots__ = (
-        "_cache",
-        "_clock",
-        "_commits",
-        "_count",
-        "_endings",
-        "_hybrid_clock",
-        "_trees",
-        "arrivals",
-        "damage",
-        "decoded",
-        "pages",
-        "recent",
-    )
+    # Old names of attributes of `NodeStorage`, until their users have moved.
+    recent: RecentOperations
+    arrivals: Arrivals
+    decoded: DecodedRecords
+    pages: PageStore
+    note_endings: Callable[[bytes, Record], None]
 
     def __init__(
         self,
-        *,
+        ports: Ports,
         commits: CommitQueue,
         cache: RecordCache,
         trees: Trees,
         hybrid_clock: HybridLogicalClock,
-        clock: Clock,
-        count: Callable[[str], None],
-        recent: RecentOperations,
-        pages: PageStore,
-        endings: DeduplicationStore,
+        values: Values,
     ) -> None:
-        self._endings = endings
-        self.pages = pages
-        self.recent = recent
-        self.arrivals = Arrivals()
-        self.damage = StoreDamage()
         self._commits = commits
-        self.decoded = DecodedRecords()
         self._cache = cache
         self._trees = trees
         self._hybrid_clock = hybrid_clock
-        self._clock = clock
-        self._count = count
+        self._values = values
+        self._clock = ports.clock
+        self._count = ports.count
+        self.damage = StoreDamage()
 
     def read(self, key: bytes, remember: bool = True) -> Stored | None:
         """What is stored under `key`, checked. Raises `DamagedRecord`, `StorageError`.
@@ -155,7 +134,7 @@ class RecordStore:
         """The stored record in `body`. None if it is whole by its checksum and yet no record: something else was stored
         under the key, which the next write replaces."""
         try:
-            return self.decoded.decode(key, body)
+            return self._values.decode(key, body)
         except msgspec.DecodeError as error:
             self._count("records_unreadable")
             log.error("a stored record cannot be read, and counts as lost (key %r): %s", key, error)
@@ -186,15 +165,6 @@ class RecordStore:
         self._cache.put(key, (digest, marker, body))
         self._commits.queue(key, pack(digest, marker, body))
 
-    def note_endings(self, key: bytes, new: Record) -> None:
-        """Call this after reading `key`, and before writing `new` under it (`node.retries.deduplication`)."""
-        if has_list(new.siblings):
-            try:
-                old = self.previous(key)[0]
-            except StorageError:
-                old = None
-            self._endings.note(key, old, new)
-
     def take_next(self, key: bytes, body: bytes, previous_digest: int) -> bool:
         """Queue a peer's record if it has no elements and directly follows the local one. False: it needs `merge`.
 
@@ -209,8 +179,7 @@ class RecordStore:
         theirs = record_of_peer(body)
         if theirs.elements:
             return False
-        self.recent.note_siblings(key, theirs)
-        self.note_endings(key, theirs)
+        self._values.note_next(key, b"" if stored is None else stored[2], theirs)
         self.queue(key, body, 0 if stored is None else stored[1], previous_digest)
         return True
 
@@ -236,25 +205,24 @@ class RecordStore:
         follows instead. `is_record`: `body` was made of the record before and need not be decoded to be trusted.
         `may_wait`: raise `LongMerge` rather than hold up the node.
         """
-        theirs = None if is_record and not has_list(siblings_in(body)) else record_of_peer(body)
-        if theirs is not None and is_paged(theirs):
-            self.pages.require(key, theirs)
+        theirs = None if is_record and not self._values.must_decode(body) else record_of_peer(body)
+        if theirs is not None:
+            self._values.require(key, theirs)
         try:
             stored = self.read(key)
         except DamagedRecord:
             stored, previous_digest = None, NO_PREVIOUS
         if previous_digest == (stored[0] if stored is not None else ABSENT_DIGEST):
             if theirs is not None:
-                self.recent.note_siblings(key, theirs)
-                self.note_endings(key, theirs)
+                self._values.note_next(key, b"" if stored is None else stored[2], theirs)
             self.write(key, body, stored[1] if stored is not None else 0, synced, callback, argument, previous_digest)
             return
         if stored is None:
-            self._note_merged(key, None, theirs or record_of_peer(body))
+            self._values.note_merging(key, None, theirs or record_of_peer(body))
             self.write(key, body, 0, synced, callback, argument, ABSENT_DIGEST)
             return
-        if may_wait and theirs is not None and theirs.elements:
-            self.pages.require_short_merge(key, theirs)
+        if may_wait and theirs is not None:
+            self._values.require_short_merge(key, theirs)
         self._merge_into(
             stored,
             theirs or record_of_peer(body),
@@ -287,20 +255,15 @@ class RecordStore:
             self._commits.wait(synced, callback, argument)
             return
         mine = self._readable(key, mine_body)
-        self._note_merged(key, mine, theirs)
+        self._values.note_merging(key, mine, theirs)
         if mine is None:
             self.write(key, body, 0, synced, callback, argument, replaced)
             return
-        merged = self.pages.synced(key, mine, theirs) if mine.elements or theirs.elements else sync(mine, theirs)
-        if last_write_wins:
-            merged = resolve_last_write_wins(merged, True)
-        merged = self._endings.applied(key, merged, last_write_wins)
-        self._endings.note(key, mine, merged)
+        merged = self._values.merge_into(key, mine, theirs, last_write_wins)
         if contested is not None:
-            known_before = self.arrivals.known_before(key, theirs) if mine.elements else None
-            found = told(flags, theirs, merged, mine_body, last_write_wins, mine, known_before)
+            found = self._values.conflict(key, mine, mine_body, theirs, merged, flags, last_write_wins)
             if found is not None:
-                callback, argument = contested, (argument, contest_if_paged(key, merged, flags, found))
+                callback, argument = contested, (argument, found)
         if merged is mine:
             body = encode_record(mine)
             if body == mine_body:
@@ -313,13 +276,6 @@ class RecordStore:
             marker = 0
         merged_body = body if merged is theirs else encode_record(merged)
         self.write(key, merged_body, marker, synced, callback, argument, replaced)
-
-    def _note_merged(self, key: bytes, mine: Record | None, theirs: Record) -> None:
-        if mine is None:
-            self._endings.note(key, None, theirs)
-        known = NOTHING_KNOWN if mine is None else mine.clock
-        self.recent.note_merged(key, known, theirs)
-        self.arrivals.note(key, known, theirs)
 
     def remove(self, key: bytes, digest: int, callback: CommitCallback, argument: Any) -> bool:
         """Remove the stored record if it is whole and exactly the one with `digest`; `callback(argument, durable)`.

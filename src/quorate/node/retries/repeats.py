@@ -70,7 +70,7 @@ def judge(
     coordinator: Coordinator, placement: Placement, key: bytes, found: Previous, request: PutRequest, left_ms: int
 ) -> Coordinated | Failure | None:
     """The outcome of `request` if it was done before, or may have been. None: the record that was `found` decides."""
-    record, recent = found[0], coordinator.storage.records.recent
+    record, recent = found[0], coordinator.storage.recent
     if placement.coordinates and recent.was_replaced(key, record, request):
         if record is None:
             return Failure("unknown", FORGOTTEN)

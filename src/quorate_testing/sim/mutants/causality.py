@@ -19,6 +19,7 @@ from quorate.dynamo.versions.new_versions import Coordinated, NewVersions
 from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
 from quorate.dynamo.versions.version_vectors import join
 from quorate.net.messages import NO_PREVIOUS
+from quorate.node import values
 from quorate.node.crdt import events
 from quorate.node.retries import deduplication_store, operations
 from quorate.node.store import ExpiryRequest, ExpiryResult
@@ -57,7 +58,7 @@ def sync_drops_a_sibling(patches: Patches) -> None:
         merged: Record = genuine(left, right)
         return Record(merged.clock, merged.siblings[:1]) if len(merged.siblings) > 1 else merged
 
-    genuine = patches.replace(records, "sync", sync)
+    genuine = patches.replace(values, "sync", sync)
 
 
 @mutant("A merge keeps values that one of the records has overwritten.", ("record", "Z"))
@@ -66,7 +67,7 @@ def sync_keeps_what_was_overwritten(patches: Patches) -> None:
         kept = {sibling.dot: sibling for sibling in left.siblings + right.siblings}
         return Record(join(left.clock, right.clock), [kept[dot] for dot in sorted(kept)])
 
-    patches.replace(records, "sync", sync)
+    patches.replace(values, "sync", sync)
 
 
 @mutant("A put does not replace what its context covers.", ("record", "Z"))

@@ -6,8 +6,8 @@ from typing import Any
 
 from quorate.base.limits import COLLECT_ENTRIES_MAX
 from quorate.dynamo.quorum.get_operation import GetOperation
-from quorate.dynamo.versions import records
 from quorate.dynamo.versions.record import TOMBSTONE, Record, decode_record, encode_record
+from quorate.node import values
 from quorate.node.tombstones import collector, sweep
 from quorate.node.tombstones.collector import TombstoneCollector
 from quorate.node.tombstones.missed_collections import MissedCollections
@@ -27,7 +27,7 @@ def sync_forgets_tombstones(patches: Patches) -> None:
     def sync(left: Record, right: Record) -> Record:
         return _without_tombstones(genuine(left, right))
 
-    genuine = patches.replace(records, "sync", sync)
+    genuine = patches.replace(values, "sync", sync)
 
 
 @mutant(

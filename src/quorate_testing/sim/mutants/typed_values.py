@@ -7,8 +7,9 @@ from typing import Any
 from quorate.dynamo.quorum import replica
 from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS
-from quorate.dynamo.versions import dotted_version_vectors, records
+from quorate.dynamo.versions import dotted_version_vectors
 from quorate.dynamo.versions.record import Element, Elements, Record
+from quorate.node import values
 from quorate.node.crdt import missed_writes, writes
 from quorate.node.crdt.elements import amount_in
 from quorate.node.crdt.merge import place_of
@@ -70,7 +71,7 @@ def what_a_coordinator_has_missed_is_not_reported(patches: Patches) -> None:
     def told(flags: int, *rest: Any) -> Any:
         return None if flags & FLAG_CHANGES_ELEMENTS else genuine(flags, *rest)
 
-    genuine = patches.replace(records, "told", told)
+    genuine = patches.replace(values, "told", told)
     patches.replace(replica, "told", told)
 
 

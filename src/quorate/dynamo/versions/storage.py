@@ -1,0 +1,85 @@
+"""The local storage of a node: its records, their hash trees, and its hints, all behind one commit queue."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from quorate.base.admission.background import BackgroundAdmission
+from quorate.base.errors import StorageError
+from quorate.base.node_ports import Ports
+from quorate.base.ports import Space
+from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.hints.store import HintStore
+from quorate.dynamo.repair.trees import Trees
+from quorate.dynamo.ring.view import BucketView, ClusterView
+from quorate.dynamo.versions.epochs import Epochs
+from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
+from quorate.dynamo.versions.new_versions import NewVersions
+from quorate.dynamo.versions.records import CommitCallback, RecordStore
+from quorate.dynamo.versions.values import Values
+from quorate.storage.commit_queue import CommitQueue
+from quorate.storage.record_cache import RecordCache
+
+
+class Storage:
+    """The stores that the paper needs. `node.storage` adds the others."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        read_only_mode: ReadOnlyMode,
+        view: ClusterView,
+        background: BackgroundAdmission,
+        on_failure: Callable[[StorageError], None],
+    ) -> None:
+        """`on_failure` is called if the disk fails later. Raises `StorageError`."""
+        engine, clock, options = ports.engine, ports.clock, ports.options
+        self._view = view
+        self.commits = CommitQueue(engine, ports.scheduler, on_failure)
+        self.epochs = Epochs(member=ports.number, engine=engine, clock=clock, rng=ports.rng, on_failure=on_failure)
+        self.cache = RecordCache(options.record_cache_bytes)
+        self.trees = Trees(
+            engine=engine,
+            commits=self.commits,
+            view=view,
+            background=background,
+            clock=clock,
+            scheduler=ports.scheduler,
+            fenced=lambda: read_only_mode.broken,
+            forget=self.cache.forget,
+            count=ports.count,
+        )
+        self.hybrid_clock = HybridLogicalClock(options.clock_skew_max_ms)
+        self.versions = NewVersions(
+            member=ports.number, epochs=self.epochs, hybrid_clock=self.hybrid_clock, clock=clock, view=view
+        )
+        self.began_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
+        self.values = self._open_values(ports)
+        self.records = RecordStore(ports, self.commits, self.cache, self.trees, self.hybrid_clock, self.values)
+        self.hints = self._open_hints(ports)
+
+    def _open_values(self, ports: Ports) -> Values:
+        return Values()
+
+    def _open_hints(self, ports: Ports) -> HintStore:
+        return HintStore(ports, self.commits, self.values)
+
+    def merge(self, key: bytes, body: bytes, bucket: BucketView, callback: CommitCallback, argument: Any) -> None:
+        """Merge a peer's record into the local one, then call `callback(argument, durable)`.
+
+        Raises `StorageError`, `PeerError`.
+        """
+        self.records.merge(key, body, bucket.last_write_wins, bucket.synced, callback, argument)
+
+    def discards(self, key: bytes) -> bool:
+        """True if the record under `key` belongs to a dropped bucket, and is no longer repaired."""
+        return self._view.discards(key)
+
+    def withholds_records(self) -> bool:
+        """True if some records must not be passed on for now, so that this node takes no part in anti-entropy."""
+        return False
+
+    def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:
+        """True if a record from a repair or a transfer counts as stored only after an fsync."""
+        return bucket.synced

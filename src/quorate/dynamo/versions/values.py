@@ -1,0 +1,72 @@
+"""The value interface: all that storage, hints, repair and quorums know about the contents of a record.
+
+In the paper a value is opaque bytes, and the methods of `Values` behave accordingly. A full node uses the subclass in
+`node.values`, which adds collections, values that are stored in pages, and the detection of retried writes.
+"""
+
+from __future__ import annotations
+
+from quorate.base.steps import Wait
+from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
+from quorate.dynamo.versions.record import Record, decode_record
+
+
+class Values:
+    """Decodes and merges records. `key` is always a storage key, and `body` an encoded record."""
+
+    def decode(self, key: bytes, body: bytes) -> Record:
+        """Raises `msgspec.DecodeError` if `body` is not a record."""
+        return decode_record(body)
+
+    def merged(self, key: bytes, left: Record, right: Record) -> Record:
+        """Merge two copies of a record. If the result equals one of them, that object is returned."""
+        return sync(left, right)
+
+    def resolved(self, record: Record) -> Record:
+        """Reduce the siblings of `record` to the latest write, for a last-write-wins bucket."""
+        return resolve_last_write_wins(record)
+
+    def merge_into(self, key: bytes, mine: Record, theirs: Record, last_write_wins: bool) -> Record:
+        """Merge a peer's record into this replica's. The caller stores the result."""
+        merged = self.merged(key, mine, theirs)
+        return self.resolved(merged) if last_write_wins else merged
+
+    def conflict(
+        self, key: bytes, mine: Record, body: bytes, theirs: Record, merged: Record, flags: int, last_write_wins: bool
+    ) -> object | None:
+        """What the sender of `theirs` must learn from a replica that held `mine` (encoded: `body`), or None.
+
+        In the paper a replica only acknowledges a write, and concurrent versions become siblings.
+        """
+        return None
+
+    # A large value may be stored outside its record, in pages. A replica needs them before it stores the record.
+
+    def may_have_pages(self, body: bytes) -> bool:
+        """False if the encoded record certainly refers to no pages."""
+        return False
+
+    def require(self, key: bytes, record: Record) -> None:
+        """Raise `StorageError` if `record` refers to pages that this node lacks."""
+
+    def require_short_merge(self, key: bytes, record: Record) -> None:
+        """Raise `StorageError` if merging `record` would block the event loop, unless it is prepared in steps."""
+
+    def fetch_pages(self, member: int, key: bytes, body: bytes) -> Wait[bool]:
+        """Wait until a record from `member` can be merged. False: its pages could not be fetched."""
+        return Wait(lambda resume: resume(True))
+
+    # The store announces each record that arrives from a peer, before it writes anything.
+
+    def must_decode(self, body: bytes) -> bool:
+        """True if `note_next` must see this record, even if it is known to be valid."""
+        return False
+
+    def note_next(self, key: bytes, stored_body: bytes, theirs: Record) -> None:
+        """Called when `theirs` directly follows the stored record. `stored_body` is empty if there is none."""
+
+    def note_merging(self, key: bytes, mine: Record | None, theirs: Record) -> None:
+        """Called when `theirs` may have skipped writes. `mine` is None if no readable record is stored."""
+
+    def note_new(self, key: bytes, record: Record) -> None:
+        """Called when a transfer brings the record of a key that is absent here."""

@@ -1,0 +1,98 @@
+"""The full value interface (`dynamo.versions.values`): collections, pages, and the detection of retried writes."""
+
+from __future__ import annotations
+
+import msgspec
+
+from quorate.base.steps import Wait
+from quorate.dynamo.quorum.second_round import told
+from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
+from quorate.dynamo.versions.record import Record
+from quorate.dynamo.versions.values import Values
+from quorate.node.crdt.arrivals import NOTHING_KNOWN, Arrivals
+from quorate.node.crdt.decoded_records import DecodedRecords
+from quorate.node.pages.conflicts import contest_if_paged
+from quorate.node.pages.layout import is_paged, may_be_paged
+from quorate.node.pages.replica.store import PageStore
+from quorate.node.retries.deduplication import has_list, siblings_in
+from quorate.node.retries.deduplication_store import DeduplicationStore
+from quorate.node.retries.recent_operations import RecentOperations
+
+
+class NodeValues(Values):
+    """Merges records with their pages, and keeps the stores that detect retries up to date."""
+
+    def __init__(
+        self,
+        pages: PageStore,
+        deduplication: DeduplicationStore,
+        recent: RecentOperations,
+        arrivals: Arrivals,
+        decoded: DecodedRecords,
+    ) -> None:
+        self._pages = pages
+        self._deduplication = deduplication
+        self._recent = recent
+        self._arrivals = arrivals
+        self._decoded = decoded
+
+    def decode(self, key: bytes, body: bytes) -> Record:
+        return self._decoded.decode(key, body)
+
+    def merged(self, key: bytes, left: Record, right: Record) -> Record:
+        return self._pages.synced(key, left, right)
+
+    def resolved(self, record: Record) -> Record:
+        return resolve_last_write_wins(record, True)
+
+    def merge_into(self, key: bytes, mine: Record, theirs: Record, last_write_wins: bool) -> Record:
+        merged = self._pages.synced(key, mine, theirs) if mine.elements or theirs.elements else sync(mine, theirs)
+        if last_write_wins:
+            merged = resolve_last_write_wins(merged, True)
+        merged = self._deduplication.applied(key, merged, last_write_wins)
+        self._deduplication.note(key, mine, merged)
+        return merged
+
+    def conflict(
+        self, key: bytes, mine: Record, body: bytes, theirs: Record, merged: Record, flags: int, last_write_wins: bool
+    ) -> object | None:
+        """A `Told`, or a `Contest` if the reply needs a pass over pages."""
+        known_before = self._arrivals.known_before(key, theirs) if mine.elements else None
+        found = told(flags, theirs, merged, body, last_write_wins, mine, known_before)
+        return None if found is None else contest_if_paged(key, merged, flags, found)
+
+    def may_have_pages(self, body: bytes) -> bool:
+        return may_be_paged(body)
+
+    def require(self, key: bytes, record: Record) -> None:
+        if is_paged(record):
+            self._pages.require(key, record)
+
+    def require_short_merge(self, key: bytes, record: Record) -> None:
+        if record.elements:
+            self._pages.require_short_merge(key, record)
+
+    def fetch_pages(self, member: int, key: bytes, body: bytes) -> Wait[bool]:
+        return self._pages.fetched(member, key, body)
+
+    def must_decode(self, body: bytes) -> bool:
+        return has_list(siblings_in(body))
+
+    def note_next(self, key: bytes, stored_body: bytes, theirs: Record) -> None:
+        self._recent.note_siblings(key, theirs)
+        if has_list(theirs.siblings):
+            try:
+                old = self._decoded.decode(key, stored_body) if stored_body else None
+            except msgspec.DecodeError:
+                old = None
+            self._deduplication.note(key, old, theirs)
+
+    def note_merging(self, key: bytes, mine: Record | None, theirs: Record) -> None:
+        if mine is None:
+            self._deduplication.note(key, None, theirs)
+        known = NOTHING_KNOWN if mine is None else mine.clock
+        self._recent.note_merged(key, known, theirs)
+        self._arrivals.note(key, known, theirs)
+
+    def note_new(self, key: bytes, record: Record) -> None:
+        self._recent.note_merged(key, NOTHING_KNOWN, record)
