@@ -24,7 +24,7 @@ from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.node.indexes.declarations import Index, named
-from quorate.node.indexes.queries import TERM_BYTES_MAX, EntriesPage, EntriesRequest, Entry, Span
+from quorate.node.indexes.queries import TERM_BYTES_MAX, EntriesPage, EntriesRequest, Entry, IndexRange
 from quorate.node.indexes.terms import TEXT_BYTES_MAX, shown_terms, term_of
 from quorate.node.store import KeysPage, Store
 
@@ -53,7 +53,7 @@ class Query(NamedTuple):
 class Hits(NamedTuple):
     keys: list[bytes]
     results: list[GetResult]
-    rest: Span | None
+    rest: IndexRange | None
     """None: there are no more."""
 
 
@@ -75,15 +75,15 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
     return await paged_reads.with_whole_values(session, bucket, page)
 
 
-def _span_of(index: Index, request: Query) -> Span:
+def _span_of(index: Index, request: Query) -> IndexRange:
     if index.attributes:
         raise CallerError(f"index '{index.name}' belongs to a DynamoDB table; query it through DynamoDB's API")
     if request.value is None:
-        return Span(_bound(index, request.start), _bound(index, request.stop), request.reverse)
+        return IndexRange(_bound(index, request.start), _bound(index, request.stop), request.reverse)
     if request.start is not None or request.stop is not None:
         raise CallerError("a query takes a value or a range, not both")
     term = _bound(index, request.value)
-    return Span(term, term[:-1] + bytes([term[-1] + 1]), request.reverse)
+    return IndexRange(term, term[:-1] + bytes([term[-1] + 1]), request.reverse)
 
 
 def _bound(index: Index, text: bytes | None) -> bytes:
@@ -97,7 +97,7 @@ def _bound(index: Index, text: bytes | None) -> bytes:
     return term
 
 
-def _resumed(span: Span, cursor: str, tag: bytes) -> Span:
+def _resumed(span: IndexRange, cursor: str, tag: bytes) -> IndexRange:
     try:
         raw = urlsafe_b64decode(cursor + "=" * (-len(cursor) % 4))
     except ValueError:
@@ -106,12 +106,12 @@ def _resumed(span: Span, cursor: str, tag: bytes) -> Span:
     if raw[:_TAG_BYTES] != tag or not 0 < len(place) <= TERM_BYTES_MAX:
         raise CallerError(OTHER_QUERY)
     if span.reverse:
-        return Span(span.begin, min(place, span.end or place), True)
-    return Span(max(place, span.begin), span.end)
+        return IndexRange(span.begin, min(place, span.end or place), True)
+    return IndexRange(max(place, span.begin), span.end)
 
 
 async def hits(
-    session: Session, node: Store, bucket: bytes, index: Index, span: Span, limit: int, slot: int | None = None
+    session: Session, node: Store, bucket: bytes, index: Index, span: IndexRange, limit: int, slot: int | None = None
 ) -> Hits:
     """Up to `limit` keys in a span, with their values. Any number of entries may be outdated, so the time is limited
     too. `slot`: see `EntriesRequest`."""
@@ -119,7 +119,7 @@ async def hits(
     clock, epoch = session.database.clock, node.bucket_epoch(bucket)
     ends_ms = clock.monotonic_ms() + LIST_PAGE_MS
     page = _Page(session, bucket, index, min(limit, LIST_PAGE_KEYS_MAX))
-    rest: Span | None = span
+    rest: IndexRange | None = span
     try:
         while rest is not None:
             wanted = min(max(page.limit - len(page.keys), page.misses) + 1, LIST_PAGE_KEYS_MAX)

@@ -20,7 +20,7 @@ from quorate.data.tables.table import Index, Table
 from quorate.data.tables.values import Item, Value, comparable, item_size
 from quorate.node.indexes import declarations
 from quorate.node.indexes.item_keys import term_of
-from quorate.node.indexes.queries import Span
+from quorate.node.indexes.queries import IndexRange
 from quorate.node.store import Store
 
 
@@ -80,7 +80,9 @@ class IndexQuery:
 
     async def _look_up(self, declared: declarations.Index, places: KeyRange, count: int) -> list[Item]:
         table, prefix = self._table, places.prefix
-        span = Span(prefix + places.start, prefix + places.stop if places.stop else prefix_end(prefix), self._reverse)
+        span = IndexRange(
+            prefix + places.start, prefix + places.stop if places.stop else prefix_end(prefix), self._reverse
+        )
         slot = slot_of_tag(table.bucket, self._collection)
         found = await hits(self._session, self._node, table.bucket, declared, span, count, slot)
         if found.rest is None:

@@ -32,7 +32,7 @@ from quorate.node.consensus.registers import pending_in
 from quorate.node.indexes.builds import BUILD_BYTES, STATES, Build, new_number, state_key
 from quorate.node.indexes.declarations import Index
 from quorate.node.indexes.feed_list import Feed
-from quorate.node.indexes.queries import TERM_BYTES_MAX, Entry, Span
+from quorate.node.indexes.queries import TERM_BYTES_MAX, Entry, IndexRange
 from quorate.node.indexes.terms import possible_terms
 from quorate.node.storage import NodeStorage
 from quorate.storage.documents import opened, sealed
@@ -177,7 +177,7 @@ class IndexEntries:
         return batch
 
     def listed(
-        self, build: Build, bucket: bytes, partitions: set[int], span: Span, limit: int
+        self, build: Build, bucket: bytes, partitions: set[int], span: IndexRange, limit: int
     ) -> tuple[list[Entry], bytes]:
         """List the first entries of these partitions in a span. Also returns the last place that was examined, which is
         empty if the span has no more entries."""

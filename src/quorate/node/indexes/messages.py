@@ -19,7 +19,7 @@ from quorate.base.ranges import (
 from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
 from quorate.node.indexes.declarations import INDEXES_MAX
 from quorate.node.indexes.feed_protocol import FeedEntry, Position
-from quorate.node.indexes.queries import Entry, Place, Span
+from quorate.node.indexes.queries import Entry, IndexRange, Place
 
 
 class IndexAsk(PeerRequest, frozen=True, tag=130):
@@ -28,7 +28,7 @@ class IndexAsk(PeerRequest, frozen=True, tag=130):
     bucket: Bucket
     index: Hash
     partitions: Partitions
-    span: Span
+    span: IndexRange
     limit: Annotated[int, Meta(ge=1, le=LIST_PAGE_KEYS_MAX)]
 
 

@@ -21,23 +21,23 @@ Place = Annotated[bytes, Meta(max_length=TERM_BYTES_MAX + KEY_BYTES_MAX + 1)]
 """A position in an index: a term followed by a key, or any byte string that sorts between two of those."""
 
 
-class Span(msgspec.Struct, frozen=True, array_like=True):
+class IndexRange(msgspec.Struct, frozen=True, array_like=True):
     """The places with begin ≤ place < end. An empty `end` means no upper bound."""
 
     begin: Place = b""
     end: Place = b""
     reverse: bool = False
 
-    def after(self, place: bytes) -> Span:
+    def after(self, place: bytes) -> IndexRange:
         """The rest of the span after `place`, in the direction of reading."""
-        return Span(self.begin, place, True) if self.reverse else Span(place + b"\0", self.end)
+        return IndexRange(self.begin, place, True) if self.reverse else IndexRange(place + b"\0", self.end)
 
 
 class EntriesRequest(msgspec.Struct, frozen=True):
     bucket: bytes
     index: int
     """The id of the index."""
-    span: Span
+    span: IndexRange
     limit: int
     slot: int | None = None
     """If it is set, all wanted keys are in this slot, and every replica of the slot must answer."""
@@ -47,11 +47,11 @@ class EntriesRequest(msgspec.Struct, frozen=True):
 class EntriesPage(msgspec.Struct, frozen=True):
     entries: list[Entry]
     """The entries in the order of the span. Any of them may be outdated."""
-    rest: Span | None
+    rest: IndexRange | None
     """The part of the span that has not been listed, or None if this was the last page."""
 
 
-def merged(lists: Sequence[tuple[Sequence[Entry], bytes]], span: Span, limit: int) -> EntriesPage:
+def merged(lists: Sequence[tuple[Sequence[Entry], bytes]], span: IndexRange, limit: int) -> EntriesPage:
     """Merge the replicas' lists, up to the place that all of them have reached. Each list comes with the last place
     that its replica has examined, which is empty if the list is complete."""
     ends = [end for _, end in lists if end]
