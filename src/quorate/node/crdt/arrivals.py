@@ -1,10 +1,10 @@
-"""What this node knew of a key when it first heard of a put from someone other than the put's coordinator.
+"""Remembers a key's clock from before a put reached this node indirectly.
 
-Repair, or an increment that has read the put, can overtake it. When the put itself arrives, the record does not show
-whether its elements came before it or after it, and under skewed clocks their times do not either. The earlier clock
-does (`dynamo.quorum.second_round`).
+Repair, or an increment that has read the put, can overtake the put's own message. When that message arrives, the record
+does not show whether its elements were written before or after the put, and with skewed clocks their times do not
+either. The earlier clock does (`dynamo.quorum.second_round`).
 
-Without an entry, the replica reports the elements. The put removes them, or has an unknown outcome if they may be
+Without an entry, the replica reports the elements. The put then removes them, or has an unknown outcome if they may be
 later.
 """
 
@@ -32,21 +32,21 @@ def _shows_race(known: VersionVector, theirs: Record) -> bool:
 
 
 class Arrivals:
-    """Two generations of bounded size, in memory."""
+    """A bounded in-memory table of earlier clocks. When the newer half is full, the older half is dropped."""
 
     __slots__ = ("_clocks", "_older_clocks", "may_lack_writes", "raced")
 
     def __init__(self) -> None:
         self._clocks: dict[tuple[bytes, int, int], VersionVector] = {}
-        """Storage key and dot → the key's clock before that event arrived."""
+        """For a storage key and a put's dot, the key's clock before that put arrived."""
         self._older_clocks: dict[tuple[bytes, int, int], VersionVector] = {}
         self.raced: OrderedDict[bytes, None] = OrderedDict()
         """The keys in which a put has met other writes, so its second round may follow (`node.crdt.open_puts`)."""
         self.may_lack_writes: Callable[[bytes], bool] = lambda key: False
-        """True while this node's copy of the key is being filled: older elements may then arrive after a put."""
+        """True while this node bootstraps the key, because older elements may then arrive after a put."""
 
     def note(self, key: bytes, known: VersionVector, theirs: Record) -> None:
-        """This node merges `theirs` into a record with the clock `known`."""
+        """Record that this node merges `theirs` into a record with the clock `known`."""
         for sibling in theirs.siblings:
             actor, counter = sibling.actor, sibling.counter
             if not covers(known, actor, counter) and not self.may_lack_writes(key):
@@ -59,7 +59,7 @@ class Arrivals:
                 self.raced.popitem(last=False)
 
     def known_before(self, key: bytes, put: Record) -> VersionVector | None:
-        """The clock before the only sibling of `put` arrived. None: this node cannot tell."""
+        """The key's clock before the only sibling of `put` arrived, or None if this node does not know it."""
         if len(put.siblings) != 1:
             return None
         name = (key, put.siblings[0].actor, put.siblings[0].counter)

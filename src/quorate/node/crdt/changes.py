@@ -1,4 +1,4 @@
-"""Changes of elements: what a typed write asks for (`node.crdt.writes` does it)."""
+"""The operations that a write can request on the elements of a key. `node.crdt.writes` applies them."""
 
 from __future__ import annotations
 
@@ -22,48 +22,47 @@ from quorate.node.crdt import rescoring
 from quorate.node.crdt.elements import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, score_in
 
 ASSIGN: Final = 0
-"""Replace what the element holds. Answered by `ADDED`, `CHANGED` or `UNCHANGED`."""
+"""Replace the element's value. The outcome is `ADDED`, `CHANGED` or `UNCHANGED`."""
 REMOVE: Final = 1
-"""Answered by 1 if there was anything, else 0. An empty `value` marks a pop, which a sorted set
-answers by the member's score instead of 1."""
+"""Remove the element. The outcome is 1 if it existed, else 0. An empty `value` denotes a pop, whose outcome in a sorted
+set is the member's score instead of 1."""
 ADD: Final = 2
-"""Add a number to what the element holds. Answered by the sum: text, if a fraction is added to text. What is added to a
-score, and the new score, may be infinite, so both are as `node.crdt.elements.score_of` has them."""
+"""Add a number to the element. The outcome is the sum, as text unless both numbers are integers. Scores may be
+infinite, so a sorted set encodes both the increment and the outcome with `node.crdt.elements.score_of`."""
 RAISE: Final = 3
-"""Raise each byte to this one if it is lower. Answered by 1 if any was, else 0."""
+"""Raise each register of a HyperLogLog to at least its byte in `value`. The outcome is 1 if any rose, else 0."""
 CLEAR: Final = 4
-"""Remove everything that is there, of whatever type. The name is not used. Answered by 1 if there was anything."""
+"""Remove the key's whole value, of any type. The name is ignored. The outcome is 1 if the key existed."""
 EXCHANGE: Final = 5
-"""Replace everything by the string `value`, or by nothing if that is None. The name is empty, except in
-`string_with_type`. Answered by the string that was there, or None."""
+"""Replace the key's whole value with the string `value`, or delete it if that is None. The name is empty, except in
+`string_with_type`. The outcome is the previous string, or None."""
 WITHDRAW: Final = 6
-"""Remove `value`, which a client has read in the element, or in a string if the name is `node.crdt.elements.COUNTER`,
-and has put elsewhere. What was added to a number since then stays. A value that was replaced since then stays as it is.
-Answered by 1 if anything was removed, else 0. It cannot tell an equal value that was written later, so `REMOVE_SEEN` is
-used where it can be."""
+"""Remove `value`, which a move has copied from the element, or from the string if the name is `COUNTER`. Later
+increments stay, and so does a different value. The outcome is 1 if anything was removed, else 0. An equal value that
+was written later is removed too, so callers prefer `REMOVE_SEEN`."""
 REMOVE_SEEN: Final = 7
-"""Remove the versions and increments that `value` names (`node.crdt.seen`). Otherwise as `WITHDRAW`."""
+"""Remove exactly the versions and increments that `value` names (`node.crdt.seen`). The outcome is 1 if anything was
+removed, else 0."""
 CLAIM_SOURCE: Final = 8
-"""Wait for the turn to move a value out of the key (`node.leases.move_locks`). `value`: a number that names the
-move."""
+"""Lock the key in order to move a value out of it (`node.leases.move_locks`). `value` is the move's token."""
 CLAIM_TARGET: Final = 9
-"""The same, to move a value into the key."""
+"""Lock the key in order to move a value into it. `value` is the move's token."""
 RELEASE: Final = 10
-"""End the claim. Answered by 1 if it had lasted, else 0."""
+"""Release the move lock whose token is `value`. The outcome is 1 if the lock was still held, else 0."""
 ADOPT: Final = 11
-"""After a `CLEAR`: give the key a tree that was built beforehand (`node.pages.adoption`). The name is its type, or
-empty if there is none. Only a lifetime may follow."""
+"""Give the key a tree of pages that was built beforehand (`node.pages.adoption`). The name is the tree's type, or empty
+for an empty collection. This change follows a `CLEAR`, and only a TTL may follow it."""
 PATCH: Final = 12
-"""Write `value` into the string, or after it (`patch`). Answered by the new length."""
+"""Overwrite a part of the string with `value`, or append it (see `patch`). The outcome is the new length."""
 KEEP_EXPIRY: Final = 13
-"""The last change of a request that writes a string: the key keeps the lifetime that it had before the request
-(`node.expiry.kept_expiry`)."""
+"""Keep the TTL that the key had before the request (`node.expiry.kept_expiry`). It is the last change of a request that
+writes a string."""
 SWAP_EXPIRY: Final = 14
-"""As an `ASSIGN` of `node.crdt.elements.EXPIRY`, but answered by the expiry that the key had (0: none)."""
+"""Set the key's expiry. The outcome is the previous expiry, or 0 if there was none."""
 GET_AND_EXPIRE: Final = 15
-"""The same for a string or counter only, and answered by its value."""
+"""Set the expiry of a string or counter. The outcome is its value."""
 RESCORE: Final = 16
-"""Assign a score that is worked out from the present one (`node.crdt.rescoring`). Answered by `CHANGED` or
+"""Assign a score that is computed from the current one (`node.crdt.rescoring`). The outcome is `CHANGED` or
 `UNCHANGED`."""
 
 UNCHANGED: Final = 0
@@ -74,19 +73,19 @@ ALWAYS: Final = 0
 IF_ABSENT: Final = 1
 IF_PRESENT: Final = 2
 IF_GREATER: Final = 4
-"""In a sorted set, than the score that is there; if there is none, the change is made."""
+"""Apply the change only if the new score is greater than the member's current one, or the member is absent."""
 IF_LESS: Final = 8
 IF_KEY_PRESENT: Final = 16
-"""If the key holds anything."""
+"""Apply the change only if the key exists."""
 IF_UNCHANGED: Final = 32
-"""Of a whole put (`dynamo.quorum.requests.PutRequest`), or of `only_if_unchanged`."""
+"""Apply a put, or the changes after `only_if_unchanged`, only if the value has not changed since it was read."""
 IF_SCORE_WITHIN: Final = 64
-"""Of a `REMOVE` in a sorted set: if the score is between the two in `value`, or equal to one."""
+"""Apply a `REMOVE` only if the member's score lies between the two scores in `value`, inclusive."""
 
 
 class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Of one element. The answer is None if the conditions are not met, as far as the coordinator knows: two that
-    change a element at the same time may both be told that they were."""
+    """One operation on one element. Its outcome is None if the coordinator finds that the conditions are not met. Two
+    concurrent coordinators may both find that they are."""
 
     action: Annotated[int, Meta(ge=ASSIGN, le=RESCORE)]
     name: ElementName
@@ -95,29 +94,29 @@ class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     @property
     def removes(self) -> bool:
-        """Does it nothing but remove, whatever is there?"""
+        """True if the change is an unconditional removal."""
         if self.action == EXCHANGE:
             return self.value is None
         return self.action == CLEAR or (self.action == REMOVE and not self.conditions)
 
 
 DELETE: Final = (Change(CLEAR, b""),)
-"""Everything that a key holds."""
+"""The changes that delete a key."""
 ONLY_IF_ABSENT: Final = Change(REMOVE, LIST, None, IF_ABSENT)
-"""As the first change of a request in an always-writable bucket: take the key's turn, and refuse the request with
-`WrongType` if the key exists. It changes nothing, and no key there is a list. Coordinators of all releases do this."""
+"""A guard that begins a request in an always-writable bucket. The coordinator acquires the key's lease, and refuses the
+request with `WrongType` if the key exists. The guard itself changes nothing, because such buckets have no lists."""
 CONTINUED: Final = b""
-"""The answer to `only_if_continued` from a coordinator that has checked it. It is false, because nothing is removed."""
+"""The outcome of `only_if_continued` if the coordinator has checked it. It is falsy, because nothing is removed."""
 NOT_CONTINUED: Final = (
     "this collection has expired, or clients have removed or replaced it, since its first part was written. The key "
     "may hold only some of its members; import the whole collection again to replace it"
 )
 NO_MARKS: Final = "the bucket or the feature level has changed since the key was read"
-"""The refusal of a `REMOVE_SEEN` where marks cannot be stored. The sender knows it by this text, in all releases."""
+"""The error of a `REMOVE_SEEN` on a key that cannot store observed resets. Senders of all releases match this text."""
 KEEP: Final = Change(KEEP_EXPIRY, EXPIRY)
 Changes = Annotated[tuple[Change, ...], Meta(max_length=CHANGES_MAX)]
 Outcome = Amount | Body | None
-"""Of one change."""
+"""The result of one change."""
 Outcomes = Annotated[tuple[Outcome, ...], Meta(max_length=CHANGES_MAX)]
 
 
@@ -125,24 +124,25 @@ _PLACE: Final = Struct(">qq")
 
 
 def adds_data(change: Change) -> bool:
-    """False for removals, claims and changes of the lifetime."""
+    """True if the change can make the key larger. Removals, locks and changes of the TTL cannot."""
     if change.action == EXCHANGE:
         return change.value is not None
     return change.action in (ASSIGN, ADD, RAISE, ADOPT, PATCH, RESCORE) and change.name != EXPIRY
 
 
 def patch(offset: int, value: bytes, bytes_max: int) -> tuple[Change, ...]:
-    """Write into a string, which is padded with zeros up to `offset` (-1: its end), and may grow to `bytes_max`."""
+    """The changes that write `value` into a string at `offset`, or append it if that is -1. The string is padded with
+    zeros up to `offset`, and may grow to `bytes_max`."""
     return Change(PATCH, COUNTER + _PLACE.pack(offset, bytes_max), value), KEEP
 
 
 def place_in(change: Change) -> tuple[int, int]:
-    """The `offset` and `bytes_max` of a `patch`."""
+    """The `offset` and `bytes_max` that were passed to `patch`."""
     return _PLACE.unpack(change.name[1:])
 
 
 def new_string(value: bytes, content_type: str) -> tuple[Change, ...]:
-    """Create a string unless the key exists. Its lifetime does not apply to concurrent strings."""
+    """The changes that create a string unless the key exists. Its TTL does not apply to concurrent strings."""
     return ONLY_IF_ABSENT, string_with_type(value, content_type)
 
 
@@ -151,20 +151,21 @@ def string_with_type(value: bytes, content_type: str) -> Change:
 
 
 def only_if_unchanged(name: bytes, read: VersionVector) -> Change:
-    """As `ONLY_IF_ABSENT`, but it refuses if the string or member is gone, or has versions beyond `read`."""
+    """A guard like `ONLY_IF_ABSENT`. It refuses the request if the string or member is gone, or has versions that the
+    clock `read` does not cover."""
     return Change(REMOVE, name, msgspec.msgpack.encode(Context(read)), IF_UNCHANGED)
 
 
 def only_if_continued(kind: bytes, time: int) -> Change:
-    """As the first change of a request: refuse it unless the collection that the key held at this HLC time still lives.
+    """A guard that refuses the request unless the collection that the key held at the HLC `time` still exists.
 
-    It changes nothing, but takes the key's turn and waits for a move. Coordinators up to release 0.6 do only that.
+    It changes nothing, but acquires the key's lease and waits for a move.
     """
     return Change(REMOVE, kind, time.to_bytes(8, "big"), IF_ABSENT)
 
 
 def continued_time(change: Change) -> int:
-    """The `time` of an `only_if_continued`; -1: it is another change."""
+    """The `time` that was passed to `only_if_continued`, or -1 for any other change."""
     if change.action != REMOVE or change.conditions != IF_ABSENT:
         return -1
     value = change.value
@@ -172,7 +173,7 @@ def continued_time(change: Change) -> int:
 
 
 def content_type_in(change: Change) -> str:
-    """Of an `EXCHANGE`."""
+    """The content type of the string that an `EXCHANGE` writes."""
     return change.name[1:].decode(errors="replace")[:CONTENT_TYPE_BYTES_MAX]
 
 
@@ -181,19 +182,19 @@ def keeps_expiry(changes: tuple[Change, ...]) -> bool:
 
 
 def writes_stream(changes: tuple[Change, ...]) -> bool:
-    """True if these changes are for a stream. Only a `CLEAR` can come before its elements."""
+    """True if these changes write to a stream. Only a `CLEAR` can precede the stream's elements."""
     if len(changes) > 1 and changes[1].name.startswith(STREAM):
         return True
     return len(changes) > 0 and changes[0].name.startswith(STREAM)
 
 
 def is_long(changes: tuple[Change, ...]) -> bool:
-    """True if a write of these is worked out in steps (`node.pages.long_writes`)."""
+    """True if there are so many changes that they are applied incrementally (`node.pages.long_writes`)."""
     return len(changes) > CHANGES_PER_TURN_MAX
 
 
 def long_write_ms(usual_ms: int, changes: int) -> int:
-    """The time limit of a write with this many changes, if other requests have `usual_ms`."""
+    """The timeout of a write with this many changes, given that of an ordinary request."""
     return usual_ms + (changes // CHANGES_PER_MS_MIN if changes > CHANGES_PER_TURN_MAX else 0)
 
 
@@ -202,7 +203,7 @@ def adopts(changes: tuple[Change, ...]) -> bool:
 
 
 def are_possible(changes: tuple[Change, ...]) -> bool:
-    """Could a node ask for these? What a peer forwards may be anything that has the right types."""
+    """True if a correct node could have sent these changes. Decoding a peer's message checks only their types."""
     if adopts(changes):
         return changes[0] == DELETE[0] and all(one.name == EXPIRY and _is_possible(one) for one in changes[2:])
     if keeps_expiry(changes):

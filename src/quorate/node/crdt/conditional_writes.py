@@ -1,17 +1,17 @@
-"""Writes of an always-writable bucket that depend on what a client has read: COPY without REPLACE, and edits in the
-dashboard.
+"""Orders conditional writes in an always-writable bucket: COPY without REPLACE, and edits in the dashboard.
 
-The coordinator checks the condition in its turn. But a SET takes no turn, and any replica can coordinate it. The later
-time then wins, or decides what GET shows. So a conditional write must be earlier than each SET that it has not seen:
+The coordinator checks the condition under the key's lease. But a SET needs no lease, and any replica can coordinate it.
+The later timestamp then wins, or decides what GET shows. So a conditional write must be earlier than every SET that it
+has not seen:
 
-1. The request for the turn carries an HLC time, and moves the replicas' clocks past it.
+1. The request for the lease carries an HLC time, and advances the replicas' clocks past it.
 2. The coordinator then reads all usable replicas, not only a majority.
 3. The write gets the time of step 1.
 
 Whatever the wall clocks show, a replica has coordinated a SET either before step 2, or with a later time.
 
-Rejected: setting the time back by a fixed amount. A replica with a slow clock still loses its SET, and the write loses
-to a delete that another region has acknowledged before.
+Backdating the write by a fixed amount would not work. A replica with a slow clock would still lose its SET, and the
+write would lose to a delete that another region acknowledged before.
 """
 
 from __future__ import annotations
@@ -31,7 +31,8 @@ def is_conditional(changes: tuple[Change, ...]) -> bool:
 
 
 def can_follow(record: Record | None, time: int, now_ms: int) -> bool:
-    """True if an event on `record` may have this earlier HLC time. A value from before an expiry would end with it."""
+    """True if a write on `record` may be backdated to the HLC `time`. It may not precede the record or an expiry that
+    has passed since, because it would expire too."""
     if record is None:
         return True
     ends = [one.expiry_ms for one in record.siblings]

@@ -1,9 +1,9 @@
-"""The generation of a counter goes on when a command reads its number and writes another.
+"""Continues a counter's epoch across a read-and-reset, such as GETSET.
 
-GETSET leaves a plain string, whose lifetime begins with it. A replica that has not heard of it counts on under the old
-lifetime, and may see that end. The merge would then hide those increments, although the key has always existed on
-this side, and no client has got them. So the new string has an element `LATEST` that still claims the old generation
-(`node.expiry.key_epochs`), and so has each string that follows it in the same way.
+GETSET writes a plain string, which would normally begin a new epoch of the key. A replica that has not received it
+keeps counting under the old TTL, and may see that expire. The merge would then hide those increments, although the key
+always existed here and no client has read them. So the new string gets a `LATEST` element that continues the old epoch
+(`node.expiry.key_epochs`), and so does each string that replaces it in the same way.
 """
 
 from __future__ import annotations
@@ -14,19 +14,19 @@ from quorate.node.expiry.key_epochs import KeyEpoch, is_boundary
 
 
 def claimed_since(record: Record, found: KeyEpoch) -> int:
-    """When the generation of the plain strings in `found` began, as an HLC time."""
+    """The HLC time at which the epoch of the plain strings in `found` began."""
     since = found.since
     for element in elements_of(record.elements, LATEST) if found.siblings else ():
-        # The drain has written this element, or a later change of the lifetime. An earlier one is of another value.
+        # The read-and-reset or a later change of the TTL wrote this element. Earlier ones belong to another value.
         if isinstance(element.value, Expiry) and element.time >= found.since and not is_boundary(element):
             since = min(since, element.value.since)
     return since
 
 
 def since_after_drain(record: Record, found: KeyEpoch, time: int) -> int:
-    """When the generation begins of a number that replaces `found` at the HLC `time`; `time`: it is a new one.
+    """The start of the epoch of a number that replaces `found` at the HLC `time`. For a new epoch, that is `time`.
 
-    The claim reaches back to the beginning, because a replica that has seen the old lifetime end drops its own.
+    The new value must record the original start, because a replica that saw the old TTL expire drops its record of it.
     """
     strings = found.siblings
     is_continued = bool(strings) and found.since < strings[0].time
@@ -34,7 +34,7 @@ def since_after_drain(record: Record, found: KeyEpoch, time: int) -> int:
 
 
 def _may_be_prolonged(record: Record, found: KeyEpoch) -> bool:
-    """Has a command changed the lifetime?"""
+    """True if a command has changed the TTL in this epoch."""
     if any(element.time >= found.since for element in elements_of(record.elements, EXPIRY)):
         return True
-    return any(one.kind // EXPIRY_CHANGED > 1 for one in found.siblings)  # Some puts begin at 1.
+    return any(one.kind // EXPIRY_CHANGED > 1 for one in found.siblings)  # Some puts begin with a count of 1.

@@ -1,10 +1,9 @@
-"""Collections as records, so that a command on one member need not decode all the others.
+"""Caches decoded collections, so that a command on one member need not decode all the others.
 
-Decoding takes a third of a microsecond for each element: more than all else that a command does, from some dozen
-elements on. Records with fewer are decoded each time, which costs less than remembering them, unless they name a tree
-of pages.
+Decoding takes a third of a microsecond for each element, which dominates a command from a few dozen elements on.
+Smaller records are cheaper to decode than to cache, unless they refer to a tree of pages.
 
-Two generations, as in `record_cache`: what is used often comes back early in each of them.
+The cache has a young and an old half. A hit moves a key to the young half, and evictions come from the old one.
 """
 
 from __future__ import annotations
@@ -16,19 +15,19 @@ from quorate.dynamo.versions.record import Record, decode_record
 from quorate.node.pages.layout import is_paged
 
 LARGE_BYTES: Final = 256
-"""Of an encoded record."""
+"""The encoded size from which a record is cached."""
 KEPT_BYTES_MAX: Final = 4 * MIB
-"""Of all encoded records together, unless one alone has more. Decoded, they take about seven times as much."""
+"""The most encoded bytes in the cache, unless a single record is larger. Decoded records take about seven times as
+much."""
 
 Version = tuple[bytes, Record]
 """A record, encoded and decoded."""
 Versions = tuple[Version, ...]
-"""The last two of one key. While it is being written, reads find the record before the write as well as the one after
-it."""
+"""The last two versions of one key. During a write, reads can find either the old or the new record."""
 
 
 class DecodedRecords:
-    """Storage key → the records that were decoded last."""
+    """A cache of decoded records by storage key."""
 
     __slots__ = ("_bytes", "_old", "_young")
 
@@ -38,7 +37,7 @@ class DecodedRecords:
         self._bytes = 0
 
     def decode(self, key: bytes, body: bytes) -> Record:
-        """The record in `body`; raises `msgspec.DecodeError` if it is none."""
+        """Decode `body`, or return its cached record. Raises `msgspec.DecodeError` if it is malformed."""
         if len(body) < LARGE_BYTES and key not in self._young:
             return decode_record(body)
         versions = self._young.get(key)
@@ -54,7 +53,7 @@ class DecodedRecords:
         return record
 
     def remember(self, key: bytes, body: bytes, record: Record) -> None:
-        """`body` is `record` if it is decoded, and will be needed again."""
+        """Cache `record` as the decoded form of `body`, if it is large enough."""
         if not record.elements or (len(body) < LARGE_BYTES and not is_paged(record)):
             return
         before = self._young.get(key)

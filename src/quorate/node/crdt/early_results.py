@@ -1,11 +1,11 @@
-"""Spares a forwarded write of elements its last message.
+"""Saves the last message of a forwarded write of elements.
 
-The node that has forwarded the write is usually a replica, so its copy and the coordinator's make w=2. The coordinator
-sends it the result ahead of the record. If that record directly follows its own, it stores the record, replies to its
-client, and acknowledges with `Status.ANSWERED`. In every other case it acknowledges as usual, and waits for the result.
+The forwarding node is usually a replica, so its copy and the coordinator's satisfy w=2. The coordinator sends it the
+result ahead of the record. If that record directly follows its own, it stores the record, replies to its client, and
+acknowledges with `Status.ANSWERED`. Otherwise it acknowledges as usual, and waits for the result.
 
-The client may then have its reply before the coordinator knows. So the coordinator must not begin a second round, which
-could replace that client's next write, until the forwarding node has acknowledged without `ANSWERED`.
+The client may thus have its reply before the coordinator knows. A second round could replace that client's next write,
+so the coordinator must not begin one until the forwarding node has acknowledged without `ANSWERED`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ from quorate.node.messages import Message
 
 
 class Forwarder:
-    """The node that waits for the result of a forwarded request."""
+    """The reply callback of a forwarded request. It sends the result to the forwarding node, unless that already has
+    it."""
 
     __slots__ = ("_number", "_send", "has_result", "member")
 

@@ -1,10 +1,10 @@
-"""What has changed from one encoded record to the next: all that a replica needs which holds the first.
+"""Computes and applies byte differences between two encoded records, so that replicas need not receive a whole record.
 
-A command on a collection changes some bytes among many: one element, and the record's clock at the beginning. The edits
-are found by comparing bytes, not elements. So they are right for any record, and the replica decodes nothing: it
-applies them, and the digest proves that it has what the coordinator has.
+A command on a collection changes few bytes: one element, and the clock at the start of the record. The edits compare
+bytes, not elements, so they work for any record and the replica decodes nothing. It applies them, and the digest proves
+that its result equals the coordinator's.
 
-Rejected: a general algorithm for shortest edits, which takes longer than sending the record.
+A general algorithm for shortest edits would take longer than sending the record.
 """
 
 from __future__ import annotations
@@ -18,19 +18,19 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 _PROBE_BYTES: Final = 48
-"""Equal bytes that are taken for the same place: more than two neighbouring elements have in common."""
+"""This many equal bytes identify the same position in both records. Neighbouring elements have fewer in common."""
 _BLOCK_BYTES: Final = 32
-"""Fewer bytes are compared one by one, which is cheaper than slicing them."""
+"""Shorter ranges are compared byte by byte, which is cheaper than slicing them."""
 _FORWARDS: Final = 1
 _BACKWARDS: Final = -1
 _SKIPS: Final = (0, 16, 64, 256, 1_024)
-"""How far behind a difference to look for the place from which on both are alike again."""
+"""The distances after a difference at which to take a probe, in search of the point where both records agree again."""
 _WINDOW_BYTES: Final = 16 * 1_024
-"""How far on that place may be."""
+"""How far ahead in the new record to search for a probe."""
 
 
 def edits_between(before: bytes, after: bytes) -> tuple[Edit, ...]:
-    """The edits that make `after` of `before`; none if they take more than half as many bytes as `after`."""
+    """The edits that turn `before` into `after`; empty if they would take more than half the size of `after`."""
     whole_bytes = len(after)
     tail = _equal_bytes(before, after, len(before), len(after), _BACKWARDS)
     before, after = before[: len(before) - tail], after[: len(after) - tail]  # Searches need not cover the equal end.
@@ -53,7 +53,7 @@ def edits_between(before: bytes, after: bytes) -> tuple[Edit, ...]:
 
 
 def _equal_bytes(one: bytes, other: bytes, at: int, at_other: int, direction: int) -> int:
-    """How many bytes are equal from these places on, or before them."""
+    """Count the equal bytes that follow, or precede, the offsets `at` and `at_other`."""
     left = min(len(one) - at, len(other) - at_other) if direction == _FORWARDS else min(at, at_other)
     equal, step, grows = 0, 64, True
     while step >= _BLOCK_BYTES and equal < left:
@@ -70,7 +70,7 @@ def _equal_bytes(one: bytes, other: bytes, at: int, at_other: int, direction: in
 
 
 def _equal_run(one: bytes, other: bytes, at: i64, at_other: i64, direction: i64, limit: i64) -> int:
-    """How many bytes in a row are equal, up to `limit`."""
+    """Count consecutive equal bytes one by one, up to `limit`."""
     count: i64 = 0
     while count < limit and one[at] == other[at_other]:
         count, at, at_other = count + 1, at + direction, at_other + direction
@@ -78,7 +78,7 @@ def _equal_run(one: bytes, other: bytes, at: i64, at_other: i64, direction: i64,
 
 
 def _alike_again(before: bytes, after: bytes, at: int, at_after: int) -> tuple[int, int]:
-    """Where both go on alike behind a difference: the ends, if no such place is found."""
+    """The offsets at which both records agree again after a difference, or their ends if the search finds none."""
     for skip in _SKIPS:
         begin = at + skip
         probe = before[begin : begin + _PROBE_BYTES]
@@ -92,7 +92,7 @@ def _alike_again(before: bytes, after: bytes, at: int, at_after: int) -> tuple[i
 
 
 def edited(before: bytes, edits: tuple[Edit, ...]) -> bytes:
-    """What `edits` make of `before`. Raises `PeerError` if they are not in order."""
+    """Apply `edits` to `before`. Raises `PeerError` if they are out of order."""
     pieces: list[bytes] = []
     at = 0
     for begin, end, replacement in edits:

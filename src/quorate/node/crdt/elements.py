@@ -1,17 +1,17 @@
-"""What the elements of a record mean: hashes, lists, sets, sorted sets, counters, HyperLogLogs.
+"""Reads hashes, lists, sets, sorted sets, counters and HyperLogLogs from the elements of a record.
 
-A typed value is a set of *elements*, each with a name: the field of a hash, the member of a set. An event is one write.
-It leaves something in each element that it changes. `node.crdt.merge` merges two replicas' elements and knows nothing
-of types; this module reads them:
+A typed value is a set of named *elements*, such as the fields of a hash or the members of a set. An *event* is one
+write: it adds a version to each element that it changes. `node.crdt.merge` merges the elements of two replicas without
+knowing their types. This module interprets the result:
 
-- what was *assigned* to an element is read as the latest of it, as with last-write-wins. A member of a set is there as
-  long as anything stands, so a concurrent add wins over a remove;
-- what was *added* to an element stands beside that, as partial sums, each of which only its actor continues
-  (`node.crdt.sums`). The element is read as the assigned number plus all sums;
-- a string and its counter are one value: INCR adds to the latest sibling.
+- Of concurrent assignments to an element, readers see the latest. A set contains a member as long as any version of it
+  remains, so a concurrent add wins over a remove.
+- Increments are stored beside the assignment, in one counter shard for each actor (`node.crdt.sums`). Readers see the
+  assigned number plus all shards.
+- A string and its counter are one value: INCR adds to the latest sibling.
 
-One key has one type for its readers. If two were written concurrently, the one that was changed last is shown. The
-other stays, and comes to light when that is deleted by its members, until a write of the whole key replaces both.
+Readers see one type for each key. If two types were written concurrently, they see the one that changed last. The other
+stays hidden until the visible members are removed, or a write of the whole key replaces both.
 """
 
 from __future__ import annotations
@@ -28,25 +28,26 @@ from quorate.dynamo.versions.record_types import Element, Elements, ElementValue
 from quorate.node.crdt.hyperloglog import REGISTERS
 
 LATEST: Final = b""
-"""Every write of elements assigns this one. It shows the time of the write, even of a removal, and the lifetime that
-the write saw (`node.expiry.key_epochs`). It comes first in the order of the names."""
+"""The name of the element that every write assigns, which sorts first. It records the time of the write, even of a
+removal, and the TTL that the write saw (`node.expiry.key_epochs`)."""
 MARK: Final = b" "
-"""The names of marks (`node.crdt.sums`) begin with this. They come next."""
+"""The name prefix of elements that hold observed resets (`node.crdt.sums`). They sort after `LATEST`."""
 EXPIRY: Final = b"!"
-"""The lifetime that a command has given to the key: one element. The values follow it."""
+"""The name of the element that holds a TTL set by a command. All values sort after it."""
 COUNTER: Final = b"c"
-"""What was added to a string: one element."""
+"""The name of the element that holds the increments of a string."""
 HASH: Final = b"h"
 HYPERLOGLOG: Final = b"l"
-"""One name, whose elements are read as the greatest of each register. A log may follow the registers
-(`node.crdt.sketches`)."""
+"""The name of a HyperLogLog's element. Readers take each register's maximum over its versions. A log may follow the
+registers (`node.crdt.sketches`)."""
 LIST: Final = b"p"
-"""Only in buckets without conflicts. The names are the places of the elements."""
+"""The name prefix of list items, followed by their position. Lists exist only in `conflicts=none` buckets."""
 LIST_MIDDLE: Final = 1 << 63
-"""Where a list begins. It grows from there to both sides, in places of 8 bytes."""
+"""The position of a new list's first item. Positions take 8 bytes, and the list grows in both directions."""
 SET: Final = b"s"
 STREAM: Final = b"x"
-"""Only in `conflicts=none` buckets. `data.types.streams.stored` explains the names."""
+"""The name prefix of a stream's elements (`data.types.streams.stored`). Streams exist only in `conflicts=none`
+buckets."""
 SORTED_SET: Final = b"z"
 COLLECTIONS: Final = (HASH, HYPERLOGLOG, LIST, SET, STREAM, SORTED_SET)
 TYPE_NAMES: Final = {
@@ -58,7 +59,7 @@ TYPE_NAMES: Final = {
     STREAM: "stream",
     SORTED_SET: "zset",
 }
-"""As Redis's TYPE has them."""
+"""The reply of Redis's TYPE command for each type."""
 _CALLED: Final = {
     COUNTER: "a plain value",
     HASH: "a hash",
@@ -68,9 +69,9 @@ _CALLED: Final = {
     STREAM: "a stream",
     SORTED_SET: "a sorted set",
 }
-"""As errors name them."""
+"""The name of each type in error messages."""
 NUMBER_TYPE: Final = "application/json"
-"""The content type of a number that was counted up, so that readers who go by it get a number."""
+"""The content type of a string that has been incremented, so that clients decode it as a number."""
 
 _name: Final = attrgetter("name")
 _SCORE: Final = Struct(">d")
@@ -78,12 +79,12 @@ _unpack_score: Final = _SCORE.unpack
 
 
 def score_of(number: float) -> bytes:
-    """A sorted set's score, as it is assigned to an element."""
+    """Encode a sorted set's score as the value of an element."""
     return _SCORE.pack(number)
 
 
 def score_in(value: StoredValue) -> float:
-    """The score that `score_of` was given."""
+    """Decode a score that `score_of` has encoded."""
     assert isinstance(value, bytes)
     score = _unpack_score(value)[0]
     assert isinstance(score, float)
@@ -91,7 +92,7 @@ def score_in(value: StoredValue) -> float:
 
 
 def lone_scores(elements: Elements) -> list[float]:
-    """The scores in these elements of a sorted set, of which no two have the same name."""
+    """The scores in these elements of a sorted set, which must all have different names."""
     return [
         _unpack_score(element.value)[0] if isinstance(element.value, bytes) else float(amount_in(element.value) or 0)
         for element in elements
@@ -99,7 +100,7 @@ def lone_scores(elements: Elements) -> list[float]:
 
 
 def amount_in(value: StoredValue) -> int | float | None:
-    """The amount of a partial sum; None: `value` was assigned."""
+    """The amount in a counter shard, or None if `value` was assigned."""
     if isinstance(value, bytes):
         return None
     if type(value) is Sum:  # `isinstance` is slow when the answer is no.
@@ -110,12 +111,13 @@ def amount_in(value: StoredValue) -> int | float | None:
 
 
 def amounts_in(elements: Sequence[Element]) -> list[int | float]:
-    """The amounts of the partial sums among `elements`."""
+    """The amounts of the counter shards among `elements`."""
     return [amount for element in elements if (amount := amount_in(element.value)) is not None]
 
 
 def index_of_name(elements: Elements, name: bytes) -> int:
-    """Where the first element with this name is, or would be. Compiled, this is faster than `bisect` with a key."""
+    """The index at which the first element with this name is, or would be. Compiled, this loop is faster than `bisect`
+    with a key."""
     low, high = 0, len(elements)
     while low < high:
         middle = (low + high) >> 1
@@ -127,7 +129,7 @@ def index_of_name(elements: Elements, name: bytes) -> int:
 
 
 def elements_of(elements: Elements, name: bytes) -> Elements:
-    """Those that are named so."""
+    """The concurrent versions of the element `name`."""
     at = index_of_name(elements, name)
     end = at
     while end < len(elements) and elements[end].name == name:
@@ -136,7 +138,7 @@ def elements_of(elements: Elements, name: bytes) -> Elements:
 
 
 def elements_of_type(elements: Elements, kind: bytes) -> Elements:
-    """Those of one type."""
+    """The elements whose names begin with the type prefix `kind`."""
     begin = _values_begin(elements)
     if begin < len(elements) and elements[begin].name[:1] == kind == elements[-1].name[:1]:
         return elements[begin:]
@@ -148,10 +150,9 @@ def _after(kind: bytes) -> bytes:
 
 
 def value_of(elements: Sequence[Element]) -> ElementValue:
-    """What the elements of one name hold together: bytes, a number in a sorted set or a counter, None for a set's
-    member.
+    """The value that readers see in the versions of one element, of which there must be at least one.
 
-    There is at least one.
+    It is a float for a sorted set's member, None for a set's member, and bytes otherwise.
     """
     first = elements[0]
     kind, value = first.name[:1], first.value
@@ -169,7 +170,7 @@ def value_of(elements: Sequence[Element]) -> ElementValue:
 
 
 def greatest_bytes(values: Sequence[bytes]) -> bytes:
-    """The greatest byte at each place."""
+    """The bytewise maximum of `values`."""
     first, *others = values
     for other in others:
         if other != first:
@@ -178,7 +179,7 @@ def greatest_bytes(values: Sequence[bytes]) -> bytes:
 
 
 def _greater_bytes(one: bytes, other: bytes) -> bytes:
-    """Of all places at once, as long numbers: 100 times as fast as one after the other."""
+    """The bytewise maximum of two strings. Arithmetic on big integers is 100 times as fast as a loop over the bytes."""
     size = len(one)
     left, right, high = [int.from_bytes(text, "big") for text in (one, other, b"\x80" * size)]
     if len(other) != size or (left | right) & high:
@@ -189,7 +190,8 @@ def _greater_bytes(one: bytes, other: bytes) -> bytes:
 
 
 def text_with(base: bytes | None, sums: Sequence[int | float]) -> bytes:
-    """The number in `base` (None: 0) and all `sums` together, as text; `base` itself if it is no number."""
+    """The number in `base` (0 if it is None) plus all `sums`, as text. If `base` is not a number, it is returned as
+    is."""
     number = 0 if base is None else number_of(base)
     if number is None:
         assert base is not None
@@ -202,7 +204,7 @@ def _time_and_dot(element: Element) -> tuple[int, int, int]:
 
 
 def latest_time(elements: Elements) -> int:
-    """The time of the latest event that has changed elements; 0: there are none."""
+    """The HLC time of the latest write of elements, or 0 if there is none."""
     time = 0
     for element in elements:
         if element.name:
@@ -212,7 +214,7 @@ def latest_time(elements: Elements) -> int:
 
 
 def lifetime_elements(elements: Elements) -> Elements:
-    """The elements `LATEST` and `EXPIRY`."""
+    """The elements that record the key's TTL: `LATEST` and `EXPIRY`."""
     for at in range(len(elements)):
         if (name := elements[at].name) and name != EXPIRY:
             return elements[:at] if name > EXPIRY else elements[:at] + elements_of(elements, EXPIRY)
@@ -220,17 +222,17 @@ def lifetime_elements(elements: Elements) -> Elements:
 
 
 def value_elements(elements: Elements) -> Elements:
-    """The elements of values, of any type."""
+    """The elements that hold users' data, of any type."""
     return elements[_values_begin(elements) :]
 
 
 def has_names(elements: Elements) -> bool:
-    """Is there a value among them?"""
+    """True if any of `elements` holds users' data."""
     return bool(elements) and elements[-1].name > EXPIRY
 
 
 def _values_begin(elements: Elements) -> int:
-    """Where the first element of a value is, if there is one. Usually only a few come before it."""
+    """The index of the first element that holds users' data. Usually only a few elements precede it."""
     for at in range(min(len(elements), 3)):
         if elements[at].name > EXPIRY:
             return at
@@ -238,7 +240,7 @@ def _values_begin(elements: Elements) -> int:
 
 
 def shown_type(siblings: Sequence[Sibling], elements: Elements) -> bytes:
-    """The type that readers see of what lives; empty: there is nothing. A string is a `COUNTER`."""
+    """The type that readers see in these live siblings and elements: `COUNTER` for a string, empty for no value."""
     if not siblings and has_names(elements):
         kind = elements[-1].name[:1]
         if elements[_values_begin(elements)].name[:1] == kind:
@@ -255,14 +257,16 @@ def shown_type(siblings: Sequence[Sibling], elements: Elements) -> bytes:
 
 
 def wrong_type(held: bytes, wanted: bytes) -> str:
-    """What is wrong with a request for one type of value if the key holds another, and what to do."""
+    """The error message for a command that expects the type `wanted` of a key that holds the type `held`."""
     found = _CALLED[held]
     return f"the key holds {found}, not {_CALLED[wanted]}; use it as {found}, use another key, or delete it first"
 
 
 def with_counter(siblings: list[Sibling], elements: Elements) -> list[Sibling]:
-    """The live siblings of a string, with the sums added to the latest, if that is a number. Others that were put with
-    the same value are not shown beside it: two resets to 0 are no conflict."""
+    """The live siblings of a string, with its increments added to the latest sibling if that is a number.
+
+    Other siblings with the same value are left out, because two resets to 0 are not a conflict.
+    """
     sums = elements_of(elements, COUNTER)
     if not sums:
         return siblings
@@ -278,7 +282,7 @@ def with_counter(siblings: list[Sibling], elements: Elements) -> list[Sibling]:
 
 
 def values(elements: Elements) -> list[tuple[bytes, ElementValue]]:
-    """Each name, without its type, and what it holds, in the order of the names."""
+    """Each member's name, without the type prefix, and its value, sorted by name."""
     found: list[tuple[bytes, ElementValue]] = []
     names = [element.name for element in elements]
     at, count = 0, len(elements)
@@ -296,7 +300,8 @@ def values(elements: Elements) -> list[tuple[bytes, ElementValue]]:
 
 
 def assigned_again(elements: Elements) -> Iterator[tuple[bytes, ElementValue]]:
-    """Name and value of each element, as they are assigned to another key: what was added is in the value."""
+    """The name and value to assign for each element when it is copied to another key. Values include their
+    increments."""
     for name, group in groupby(elements, _name):
         value = value_of(list(group))
         yield name, score_of(value) if isinstance(value, float) else value

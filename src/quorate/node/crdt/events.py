@@ -1,8 +1,8 @@
-"""The record after an event that changes elements: its values, its lifetime, its marks, and what stays of expired
-values.
+"""Builds the record after a write of elements: its values, TTL and observed resets, and the expired values that stay.
 
-`element_writes` applies the commands. This module reads the record for it, and puts the new one together. It holds all
-that differs between always-writable buckets and `conflicts=none` buckets.
+`node.crdt.writes` applies the commands, and this module reads the old record and assembles the new one. It contains the
+differences between always-writable and `conflicts=none` buckets. `node.expiry.key_epochs` explains why expired values
+stay.
 """
 
 from __future__ import annotations
@@ -57,14 +57,14 @@ from quorate.node.expiry.late_extensions import (
 
 NOTHING_KEPT: Final = KeptExpiry()
 PILED_UP_MAX: Final = 128
-"""Elements of older generations, above which a generation that only one side of a partition knows is kept only
+"""The number of elements from older epochs above which an epoch that only one side of a partition knows is kept only
 briefly."""
 
 _time: Final = attrgetter("time")
 
 
 class ElementEvent:
-    """One event on `record`. The writer changes the public attributes, and then calls `result`."""
+    """One write of elements on `record`. The caller changes the public attributes, and then calls `result`."""
 
     def __init__(self, record: Record, actor: Actor, time: int, now_ms: int, rules: Rules) -> None:
         self._record = record
@@ -74,39 +74,41 @@ class ElementEvent:
         self.time = time
         self.now_ms = now_ms
         self.merges = not rules.linear
-        """Does the event leave runs, marks and expired generations for concurrent events?"""
+        """True if concurrent writes are possible, so the record must keep shards, observed resets and expired
+        epochs."""
         self.found = found = self._generation()
         self.marks: dict[Run, Mark] = counting_marks(record.elements, found.since) if found.elements else {}
-        if rules.linear and self.marks:  # They are from before the bucket was converted.
+        if rules.linear and self.marks:  # These resets predate the conversion of the bucket.
             found.elements, self.marks = for_register(found.elements, self.marks), {}
         self.since = found.since
         self.expiry_ms = found.expiry_ms
         self.own = found.own
         self.sets_lifetime = False
         self.drops_lifetime = False
-        """The key has the bucket's `ttl` again."""
+        """True if the key returns to the bucket's `ttl`."""
         self.kept: KeptExpiry = NOTHING_KEPT
-        """What the string that the event writes takes over from the value that it replaces."""
+        """The TTL that the new string inherits from the value that it replaces."""
         self.restarts_ttl = True
-        """False if the event only takes back a write that had to be refused."""
+        """False if the event only withdraws a write that should have been refused."""
         self.reset_names: set[bytes] = set()
-        """Elements that were assigned or removed."""
+        """The names of the elements that the event has assigned or removed."""
         self.seen_marks: list[Mark] = []
-        """Of sums that were removed up to a point."""
+        """Observed resets for the shards that the event has removed up to a given increment."""
         self.removed_strings: set[Dot] = set()
         self._removed_copies: set[tuple[bytes, Actor, int]] = set()
         self.taken: list[int] = []
-        """The puts whose values the event hands to a client, or edits (`name_of_put`)."""
+        """The puts whose values the event returns to a client, or edits (`name_of_put`)."""
         self.cleared = False
-        """Everything was removed."""
+        """True if the event has removed the key's whole value."""
         self.may_spare = self.merges
-        """False after a delete or a replacement. A patch that follows must not spare what those have removed."""
+        """False after a delete or a replacement, because a patch that follows must not keep the strings that they
+        removed."""
         self.spared: list[Sibling] = []
-        """The expired strings that stay beside a patch or a copy."""
+        """The expired strings that stay beside a patched or copied string."""
         self.keeps_from = 0
-        """After `result`: the HLC time from which on expired values have stayed."""
+        """Set by `result`: expired values written at or after this HLC time have stayed."""
         self.gap = (0, 0)
-        """After `result`: the HLC times between which they have gone nevertheless."""
+        """Set by `result`: the range of HLC times whose expired values were dropped despite `keeps_from`."""
         if not found.lives:
             self.begin_key_epoch()
 
@@ -115,7 +117,8 @@ class ElementEvent:
         found = key_epoch_of(record, self.now_ms)
         if found.since or not found.lives:
             return found
-        # Plain strings, or elements in the old form (`compat.elements`): what lives of them gets one lifetime.
+        # The key has plain strings, or elements in the old format (`compat.elements`). The live ones get one common
+        # TTL.
         if found.elements and has_generations(record.elements):
             return found
         heads = lifetime_elements(record.elements) if found.elements else ()
@@ -125,16 +128,16 @@ class ElementEvent:
         return found
 
     def begin_key_epoch(self) -> None:
-        """The key holds nothing, so what is written next creates it."""
+        """Begin a new epoch: the key is empty, so the next write creates it."""
         self.since, self.expiry_ms, self.own, self.sets_lifetime = self.time, 0, False, False
 
     def forget_lifetime(self) -> None:
-        """A new value replaces the one that lives, and the generation goes on."""
+        """Drop the TTL for a new value that replaces the live one within the same epoch."""
         self.expiry_ms, self.own, self.sets_lifetime, self.drops_lifetime = 0, False, False, True
         self.kept = NOTHING_KEPT
 
     def since_after_drain(self) -> int:
-        """For a number that is about to replace the one that the event has read."""
+        """The start of the epoch for a number that replaces the one that this event has read."""
         if not self.merges:
             return self.time
         if self.cleared or self.sets_lifetime or self.since != self.found.since:
@@ -146,26 +149,28 @@ class ElementEvent:
         self.found.siblings = [one for one in self.found.siblings if one.dot not in dots]
 
     def remove_copies(self, elements: list[Element]) -> list[tuple[bytes, Actor, int]]:
-        """Remove what the events of these elements have left for them in an expired generation. Returns those
-        places."""
+        """Remove the copies of `elements` that `_copies_for_replaced` left in an expired epoch. Returns their sort
+        keys."""
         places = [(element.name, element.actor, element.counter + 2) for element in elements]
         if self.found.expired:
             self._removed_copies.update(places)
         return places
 
     def note_edit_of(self, strings: list[Sibling]) -> None:
-        """A second round or a retry of their puts, or of a delete before them, must not undo the edit."""
+        """Record that the event edits `strings`, so that a second round or retry of their puts, or of an earlier
+        delete, cannot undo the edit."""
         read = strings + [one for one in self._record.siblings if one.kind == TOMBSTONE]
         self.taken += unfinished_puts(read, self.now_ms, self._rules.last_write_wins)
 
     def spare_strings(self, new_bytes: int) -> None:
-        """For a patch or a copy of this size. Raises `CallerError` if they leave no room for it."""
+        """Choose the expired strings that stay beside a patch or copy of `new_bytes`. Raises `CallerError` if they
+        leave no room for it."""
         record, now_ms, rules = self._record, self.now_ms, self._rules
         expired = spared_strings(record, now_ms, rules) if self.may_spare else []
         self.spared = [one for one in with_room(expired, record, new_bytes, now_ms, rules) if one.actor != self.actor]
 
     def require_room(self) -> None:
-        """For new elements. Raises `CallerError` if they would begin a generation beside too many others."""
+        """Raise `CallerError` if new elements would begin an epoch beside too many expired elements."""
         if self._rules.apart_since_ms and not self.found.lives and not self.cleared:
             require_room_for_elements(self._expired(self._keeps_from()))
 
@@ -173,17 +178,18 @@ class ElementEvent:
         return Element(name, self.actor, self.counter, self.time, value)
 
     def horizon(self) -> tuple[int, int]:
-        """How late a concurrent reset can arrive, as `node.crdt.sketches.Writer` takes it."""
+        """How late a concurrent reset can arrive: the `kept_ms` and `lost_ms` of `node.crdt.sketches.Writer`."""
         return self._rules.under_way_ms, self._rules.known_until_ms
 
     def expiry_after_write(self) -> int:
-        """The key's own, or else the bucket's `ttl` from now."""
+        """The key's own expiry, or else the bucket's `ttl` counted from now."""
         if self.own or not self.restarts_ttl:
             return self.expiry_ms
         return self.now_ms + self._rules.ttl_ms if self._rules.ttl_ms else 0
 
     def result(self, string: Sibling | None, elements: Elements, counter: int) -> Record:
-        """The record in which `elements` live. `string`: one that the event has written. `counter`: its last number."""
+        """Build the new record from the live `elements` and the `string` that the event wrote, if any. `counter` is the
+        last counter that the event has used."""
         record, found = self._record, self.found
         lives = string is not None or bool(elements) or (bool(found.siblings) and not self.cleared)
         self.expiry_ms = self.expiry_after_write()
@@ -225,13 +231,15 @@ class ElementEvent:
         return Record(clock, siblings, (*latest, *marks, *own_lifetime) + values)  # noqa: RUF005
 
     def _claim_of_drain(self, string: Sibling | None) -> Elements:
-        """It ends with this event: under last-write-wins the string can go, and must take its lifetime along."""
+        """The element that continues a counter's epoch after a read-and-reset. It expires with this event, because
+        under last-write-wins the string can lose, and its TTL must not outlive it."""
         if string is None or not self.merges or self.since >= self.time:
             return ()
         return (self.element(LATEST, Expiry(self.since, self.time >> LOGICAL_BITS)),)
 
     def expired_strings(self) -> list[Sibling]:
-        """Those that stay although the event removes all that lives: they may have been prolonged elsewhere."""
+        """The expired strings that stay even if the event removes all live values: another node may have extended their
+        TTL."""
         if self.cleared or not self.merges:
             return []
         after_ms = 0 if self._rules.apart_since_ms else max(0, self.now_ms - EXPIRED_KEPT_MS)
@@ -240,8 +248,8 @@ class ElementEvent:
         return [one for one in strings if after_ms < one.expiry_ms <= self.now_ms]
 
     def _siblings_with(self, string: Sibling) -> list[Sibling]:
-        """The new string, with its lifetime. It replaces all others, except that a patch or a copy spares what it could
-        not see and may have been prolonged."""
+        """The siblings after the event has written `string`. It replaces all others, except that a patch or copy keeps
+        expired strings whose TTL another node may have extended."""
         kept = self.kept if self.merges else NOTHING_KEPT
         kept = kept.changed(self.time, self.now_ms, self.expiry_ms) if self.sets_lifetime else kept
         blind = bool(string.kind & BLIND)
@@ -261,8 +269,8 @@ class ElementEvent:
         return with_needed_retries(new, self.now_ms, self._rules)
 
     def _naming_taken(self, siblings: list[Sibling]) -> list[Sibling]:
-        """Elements cannot name the puts that were taken. A tombstone beside a value could beat it, so the value
-        does."""
+        """Record the taken puts in a sibling, because elements cannot list them. A live value lists them if there is
+        one, since a new tombstone could win over it."""
         shown = unbeaten(siblings)
         if all(one.kind == TOMBSTONE for one in shown):
             return [self._new_sibling(b"", "", TOMBSTONE, 0)]
@@ -273,7 +281,7 @@ class ElementEvent:
         return bool(self.taken) and self.merges
 
     def _clears_names(self) -> bool:
-        """Did the siblings that the event removes name puts? A new sibling takes those names over."""
+        """True if the event removes siblings that list ended puts. A new sibling must then inherit that list."""
         return self.cleared and self.merges and any(one.ended for one in self._record.siblings)
 
     def _keeps_from(self) -> int:
@@ -287,7 +295,8 @@ class ElementEvent:
         return 0 if found.since and (self._rules.apart_since_ms or is_young) else self.time
 
     def _last_old_boundary(self) -> int:
-        """The HLC time before which generations have had their time to be prolonged; 0: none has."""
+        """The HLC time before which epochs have waited long enough for a late extension of their TTL, or 0 if none
+        has."""
         previous, old_before = self.found.previous, (self.now_ms - SUPERSEDED_KEPT_MS) << LOGICAL_BITS
         if previous < old_before:
             return previous
@@ -295,7 +304,7 @@ class ElementEvent:
         return max([0, *times[:-BOUNDARIES_MAX], *[time for time in times if time < old_before]])
 
     def _boundaries(self, before: int) -> list[Element]:
-        """The record's boundaries before an HLC time, the oldest first."""
+        """The record's epoch boundaries before the HLC time `before`, oldest first."""
         found: list[Element] = []
         elements = [
             element
@@ -308,25 +317,28 @@ class ElementEvent:
         return found
 
     def _interval_of(self, time: int) -> int:
-        """A key has at most one boundary in each."""
+        """The number of the interval that contains the HLC `time`. A key keeps at most one boundary in each
+        interval."""
         return (time >> LOGICAL_BITS) * (BOUNDARIES_MAX - 1) // self._rules.under_way_ms
 
     def _has_piled_up(self) -> bool:
-        """Has a generation ended that an unreachable replica cannot know, beside too many older elements?"""
+        """True if an epoch that an unreachable replica cannot know has ended, and the record has too many older
+        elements."""
         found = self.found
         if found.lives or not 0 < self._rules.apart_since_ms <= found.previous >> LOGICAL_BITS:
             return False
         return len([element for element in found.expired if element.time < found.previous]) > PILED_UP_MAX
 
     def _gap(self) -> tuple[int, int]:
-        """Some generations stay for replicas that were cut off, and the latest for the others."""
+        """The range of HLC times whose epochs are dropped. Earlier epochs stay for replicas that were cut off, and
+        later ones for the others."""
         if not self._has_piled_up():
             return 0, 0
         end = self._last_old_boundary()
         return first_gap([*[element.time for element in self._boundaries(end)], end], self._rules)
 
     def _boundaries_after(self, keeps_from: int) -> list[Element]:
-        """Those that stay, and a new one if the generation that has just ended stays beside older ones."""
+        """The epoch boundaries that stay, and a new one if the epoch that has just ended stays beside older ones."""
         if self.cleared or not self.merges:
             return []
         found, previous, (begin, end) = self.found, self.found.previous, self.gap
@@ -336,7 +348,7 @@ class ElementEvent:
             return kept
         is_due = not kept or self._interval_of(kept[-1].time) < self._interval_of(previous)
         if is_due and any(element.time < previous for element in found.expired):
-            # The event's own element `LATEST` has its first number.
+            # The event's first counter is taken by its own `LATEST` element.
             kept.append(Element(LATEST, self.actor, self.counter + 1, previous, boundary_at(previous)))
         return thinned(kept)
 
@@ -354,9 +366,11 @@ class ElementEvent:
         return tuple([element for element in kept if not begin <= element.time < end] if end else kept)
 
     def _copies_for_replaced(self, elements: Elements, keeps_from: int) -> Elements:
-        """The new values of expired elements that the event has assigned, as old as those were.
+        """Copy the newly assigned values into the expired epoch whose elements they replace, with those elements'
+        times.
 
-        Their generation may stay for an unreachable replica while this one goes (`_gap`). It must not lack them then.
+        That epoch may stay for an unreachable replica while the current one is dropped (`_gap`), and must not lack
+        these members then.
         """
         copies = []
         for name in sorted(self.reset_names):
@@ -367,14 +381,14 @@ class ElementEvent:
         return tuple(copies)
 
     def _siblings(self, keeps_from: int) -> list[Sibling]:
-        """The strings and tombstones that stay, with the lifetime that the key has now."""
+        """The strings and tombstones that stay, updated to the key's current TTL."""
         record, found = self._record, self.found
         if not record.siblings:
             return []
         live = [one.dot for one in found.siblings]
-        # The other attempts at a write stay too: the second round of one of them may replace the one that is shown.
+        # Other attempts of the same put stay too, because the second round of one may replace the visible one.
         operations = [one.operation for one in found.siblings if one.operation]
-        # Beside a string that lives, an expired one would share its lifetime, and return.
+        # An expired string beside a live one would share its TTL, and reappear.
         in_generations = not found.lives or has_names(record.elements) and has_generations(record.elements)  # noqa: RUF021
         siblings = []
         standing = unbeaten(record.siblings)
@@ -385,7 +399,8 @@ class ElementEvent:
                 siblings.append(self._with_lifetime(one))
             elif one.kind == TOMBSTONE or (in_generations and keeps_from <= one.time < self.since):
                 siblings.append(one)
-        if len(standing) < len(record.siblings) and len(siblings) == len(standing):  # Alone, the beaten would show.
+        # Losers stay only with their winners.
+        if len(standing) < len(record.siblings) and len(siblings) == len(standing):
             return sorted(siblings + [one for one in record.siblings if is_beaten(one)], key=lambda one: one.dot)
         return siblings
 
@@ -399,7 +414,8 @@ class ElementEvent:
         return string
 
     def _own_lifetime(self, lives: bool, keeps_from: int) -> list[Element]:
-        """The elements `EXPIRY`. That of the last expired generation stays for writers that have not heard of it."""
+        """The `EXPIRY` elements of the new record. That of the last expired epoch stays, for writers that have not seen
+        it."""
         kept: list[Element] = []
         ended: Element | None = None
         if not self.cleared and has_names(self._record.elements):
@@ -422,7 +438,7 @@ class ElementEvent:
         return sorted(kept, key=place_of) if len(kept) > 1 else kept
 
     def _outlives_old_elements(self) -> bool:
-        """Does a string live on after its elements in the old form have expired?"""
+        """True if a string is still live after its elements in the old format have expired."""
         return bool(self.found.siblings) and not self.found.elements and not has_generations(self._record.elements)
 
     def _marks(self, live: Elements, values: Elements) -> list[Element]:

@@ -1,11 +1,10 @@
-"""HyperLogLog: how many different elements were added, within about 0.8%, in 16 KiB. The estimates are those of Redis.
+"""HyperLogLog: estimates the number of distinct items within about 0.8%, in 16 KiB. The estimates equal Redis's.
 
-An element's hash chooses one of 16,384 registers, and the register keeps the longest run of zeros at the end of the
-rest of such a hash. Two sketches merge by the greater of each register, which is how an element of this type merges
-anyway.
+Fourteen bits of an item's hash choose one of 16,384 registers. The register keeps the longest run of trailing zeros in
+the remaining bits. Two sketches merge by taking the maximum of each register.
 
-The hash is MurmurHash64A (A. Appleby), and the estimator that of O. Ertl, "New cardinality estimation algorithms for
-HyperLogLog sketches" (2017), algorithm 6: it needs no correction for small or large numbers.
+The hash is MurmurHash64A (A. Appleby). The estimator is algorithm 6 of O. Ertl, "New cardinality estimation algorithms
+for HyperLogLog sketches" (2017), which needs no correction for small or large counts.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from typing import Final
 
 REGISTERS: Final = 1 << 14
 _RUN_MAX: Final = 64 - 14
-"""A run in the rest of a hash, without the one that ends it."""
+"""The longest run of zeros in the bits of a hash that do not choose the register."""
 REGISTER_MAX: Final = _RUN_MAX + 1
 _SEED: Final = 0xADC83B19
 _FACTOR: Final = 0xC6A4A7935BD1E995
@@ -24,7 +23,7 @@ _64_BITS: Final = (1 << 64) - 1
 
 
 def hash_of(element: bytes) -> int:
-    """64 bits."""
+    """The MurmurHash64A of `element`, with the seed that Redis uses."""
     size = len(element)
     whole = size & ~7
     state = _SEED ^ (size * _FACTOR & _64_BITS)
@@ -51,7 +50,7 @@ def registers_of(elements: Iterable[bytes]) -> bytes:
 
 
 def estimate(registers: bytes) -> int:
-    """How many different elements there are."""
+    """The estimated number of distinct items in a sketch."""
     counts = [registers.count(run) for run in range(_RUN_MAX + 2)]
     total = REGISTERS * _tau(1 - counts[-1] / REGISTERS)
     for count in reversed(counts[1:-1]):
@@ -61,7 +60,7 @@ def estimate(registers: bytes) -> int:
 
 
 def _tau(share: float) -> float:
-    """Of the registers that are not full."""
+    """Ertl's function tau. `share` is the fraction of registers that are not full."""
     if share in (0, 1):
         return 0
     power, found, before = 1.0, 1 - share, inf
@@ -74,7 +73,7 @@ def _tau(share: float) -> float:
 
 
 def _sigma(share: float) -> float:
-    """Of the registers that are empty."""
+    """Ertl's function sigma. `share` is the fraction of registers that are empty."""
     if share == 1:
         return inf
     power, found, before = 1.0, share, inf

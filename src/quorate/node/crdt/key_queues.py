@@ -1,7 +1,7 @@
-"""Writes that are done one after the other for each key: of elements, and of registers.
+"""Serialises the writes of each key at its coordinator, for elements and for registers.
 
-At most one operation of a key is under way here. Requests that come meanwhile wait, and are then done together by the
-next one.
+At most one operation runs for a key. Requests that arrive in the meantime wait, and the next operation serves them
+together.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ if TYPE_CHECKING:
     from quorate.dynamo.quorum.coordinator import Coordinator
 
 _PATCHES_MAX: Final = 32
-"""In one operation. Each copies the whole string, and no other request runs meanwhile."""
+"""The most patches in one operation. Each copies the whole string while it holds the event loop."""
 _BUSY: Final = "too many writes of this key are waiting for each other"
 _TOO_LATE: Final = "other writes of this key took up all the time"
 _SLOW: Final = "the write was begun, and was not acknowledged in time, so it may or may not last"
 
 
 class WaitingRequest:
-    """One request, and what becomes of it. One that has to wait for others has a time limit of its own."""
+    """A request in a key's queue, and its outcome. A request that has to wait gets its own timer."""
 
     __slots__ = (
         "_answered",
@@ -54,7 +54,7 @@ class WaitingRequest:
         self.outcome: Any = ()
         self.begun = False
         self.has_first_turn = False
-        """A turn in the first region lasts until it is answered (`first_region`)."""
+        """True if this node holds the key's lease in the first region until the request is answered."""
         self._answered = False
         self._id = 0
 
@@ -66,13 +66,14 @@ class WaitingRequest:
         self._id = self._coordinator.peers.requests.open(self, timeout_ms)
 
     def hold(self) -> None:
-        """It was not done, and waits outside the queue for `KeyQueues.resume`, or for the first region."""
+        """Keep the request, which has written nothing, waiting outside the queue: for `KeyQueues.resume`, or for a
+        lease in the first region."""
         self.begun = False
         if not self._id:
             self.wait(max(1, int(self.ends_ms - self._coordinator.ports.clock.monotonic_ms())))
 
     def answer(self, result: Any) -> None:
-        """Reply, unless its time limit has."""
+        """Send the reply, unless the request has already timed out."""
         if not self._answered:
             self._answered = True
             self._coordinator.peers.requests.close(self._id)
@@ -97,18 +98,18 @@ class WaitingRequest:
 
 
 class KeyQueues:
-    """All that this node coordinates."""
+    """The queues of all keys that this node is writing."""
 
     def __init__(
         self,
         coordinator: Coordinator,
         begin: Callable[[bytes, list[WaitingRequest], Callable[[bytes], None]], None],
     ) -> None:
-        """`begin(key, requests, done)` does these requests, and calls `done(key)` once all are answered."""
+        """`begin(key, requests, done)` serves the requests, and calls `done(key)` once all are answered."""
         self._coordinator = coordinator
         self._begin = begin
         self.waiting: dict[bytes, list[WaitingRequest]] = {}
-        """Storage key → those that wait for the operation that is under way."""
+        """For each storage key with a running operation, the requests that wait for it to end."""
 
     def do(
         self,
@@ -119,7 +120,7 @@ class KeyQueues:
         reply: Callable[[Any], None],
         has_first_turn: bool = False,
     ) -> None:
-        """Do it now, or with all others that wait when the operation under way is done."""
+        """Serve the request now, or queue it if an operation is running for its key."""
         one = WaitingRequest(self._coordinator, request, w, timeout_ms, reply)
         one.has_first_turn = has_first_turn
         waiting = self.waiting.get(key)
@@ -140,7 +141,7 @@ class KeyQueues:
             self._next(key)
 
     def _next(self, key: bytes) -> None:
-        """The operation of `key` that was under way has answered."""
+        """Start the next operation for `key`, because the previous one has ended."""
         self._end_overdue(self.waiting[key])
         waiting = [one for one in self.waiting[key] if not one.answered]
         if not waiting:
@@ -153,7 +154,8 @@ class KeyQueues:
         self._begin(key, waiting, self._next)
 
     def _end_overdue(self, waiting: list[WaitingRequest]) -> None:
-        """After a pause of this process, their timers may not have fired yet. Their clients have long moved on."""
+        """Fail the requests whose deadlines have passed. After a pause of this process, their timers may not have fired
+        yet."""
         if waiting:
             now_ms = self._coordinator.ports.clock.monotonic_ms()
             for one in [one for one in waiting if one.ends_ms < now_ms and not one.answered]:
@@ -161,12 +163,13 @@ class KeyQueues:
 
 
 def _together(waiting: list[WaitingRequest]) -> int:
-    """How many of the first requests one short step can do. A long write, or an adoption, is done alone.
+    """How many requests from the front of the queue one operation can serve. A long write or an adoption runs alone.
 
-    A notice or receipt names what the stored record holds (`node.leases.takes`). So a GETDEL does not follow other
-    writes in its step, and the requests that settle a take in doubt are done alone.
+    A prepare or completion record names stored versions (`node.leases.takes`). So a GETDEL does not follow other writes
+    in its operation, and requests that resolve an in-doubt take run alone.
 
-    A put of a whole collection ends its step, so that the step's time names that collection (`only_if_continued`).
+    A put of a whole collection ends its operation, so that the event's time identifies that collection
+    (`only_if_continued`).
     """
     patches = count = 0
     has_others = False

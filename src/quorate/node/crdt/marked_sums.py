@@ -1,9 +1,9 @@
-"""Sums that carry their own marks.
+"""Counter shards that carry their own observed resets.
 
-A merge puts the marks from a tree of marks (`node.pages.mark_trees`) into the sums that were continued concurrently.
-So readers never look at such a tree, and these marks need no room in the record.
+A paged collection keeps observed resets in a tree (`node.pages.mark_trees`). A merge copies them into the shards that
+were incremented concurrently. So readers never consult that tree, and the resets need no room in the record.
 
-The sum keeps its dot. Its marks only grow, so two copies of it merge by taking the marks of both.
+The shard keeps its dot. Its resets only grow, so two copies of it merge by taking the resets of both.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from quorate.dynamo.versions.record_types import (
 
 
 def rest_of(amount: int | float, seen: int | float) -> int | float:
-    """What a run has added since its total was `seen`."""
+    """The part of a shard's total `amount` that was added after the total was `seen`."""
     return max(-FLOAT_MAX, min(amount_of(total([amount, -seen])), FLOAT_MAX))
 
 
 def as_marked(value: StoredValue) -> MarkedSum | None:
-    """None if `value` is no sum."""
+    """Convert any counter shard to the form that can carry resets. Returns None if `value` was assigned."""
     if isinstance(value, MarkedSum):
         return value
     if isinstance(value, Sum):
@@ -36,7 +36,8 @@ def as_marked(value: StoredValue) -> MarkedSum | None:
 
 
 def with_mark(element: Element, earlier: Element, reset: bool) -> Element:
-    """`element` after a reset or a new lifetime that has seen `earlier`. The same object if that is not of its run."""
+    """`element` with a reset, or else a checkpoint, that saw its version `earlier`. Returns `element` itself if
+    `earlier` belongs to another shard."""
     now, then = as_marked(element.value), as_marked(earlier.value)
     if now is None or then is None or (element.actor, now.run) != (earlier.actor, then.run):
         return element
@@ -47,7 +48,7 @@ def with_mark(element: Element, earlier: Element, reset: bool) -> Element:
 
 
 def joined_twins(one: Element, other: Element) -> Element | None:
-    """The merge of two elements with the same name and dot. None: they differ in more than their marks."""
+    """Merge two copies of a shard with the same name and dot. Returns None if they differ in more than their resets."""
     left, right = as_marked(one.value), as_marked(other.value)
     if left is None or right is None or (one.time, left.run, left.total) != (other.time, right.run, right.total):
         return None
@@ -58,7 +59,7 @@ def joined_twins(one: Element, other: Element) -> Element | None:
 
 
 def without_expired(elements: Elements, since: int) -> Elements:
-    """The elements from the HLC time `since` on. Checkpoints from before it become resets."""
+    """The elements written at or after the HLC time `since`. Their earlier checkpoints become resets."""
     return tuple(
         [
             _since(element, since) if type(element.value) is MarkedSum else element
@@ -69,7 +70,7 @@ def without_expired(elements: Elements, since: int) -> Elements:
 
 
 def oldest_time(element: Element) -> int:
-    """The HLC time of the first part of `element` that can expire."""
+    """The HLC time of the oldest part of `element` that can expire separately."""
     value = element.value
     return value.checkpoints[0][1] if type(value) is MarkedSum and value.checkpoints else element.time
 

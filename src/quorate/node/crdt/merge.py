@@ -1,11 +1,10 @@
-"""Elements in the algebra of records (`dotted_version_vectors`): the same rule, for each element by itself.
+"""Merges the elements of two records, by applying the rule of dotted version vectors to each element.
 
-What an event has left in an element stands if the other side holds it there too, or has never heard of the event. So
-what was removed stays removed without a tombstone, as long as the record lives, and a concurrent write of the element
-survives.
+A version of an element survives if the other record also holds it, or has not seen the event that wrote it. So a
+removed element stays removed without a tombstone as long as the record exists, and a concurrent write of it survives.
 
-One event may stand in many elements, and may be gone from some of them. Siblings keep that their events have actors of
-their own among siblings; elements need no such rule, since no client gets a context for single elements.
+One event can write many elements, and later writes can replace only some of them. Concurrent siblings need different
+actors, but elements do not, because clients get no contexts for single elements.
 """
 
 from __future__ import annotations
@@ -29,14 +28,15 @@ from quorate.node.crdt.elements import MARK
 from quorate.node.crdt.marked_sums import joined_twins
 
 _BLOCK_ELEMENTS: Final = 256
-"""A power of 4."""
+"""The most elements that `differences` compares as one block. It must be a power of 4."""
 _FEW: Final = 20
-"""If more than one element in so many has changed, all are sorted again."""
+"""If more than one element in this many has changed, sorting all of them is faster than inserting each."""
 _TREES: Final = (Paged, MarkTree)
 
 
 def sync_elements(left: Record, right: Record) -> Elements:
-    """What stands in the elements of either: the very object of `left`, or else of `right`, if it equals that."""
+    """The merged elements of both records. If the result equals the tuple of `left` or `right`, it is that same
+    object."""
     mine, theirs = left.elements, right.elements
     if mine == theirs:
         return mine
@@ -50,7 +50,8 @@ def sync_elements(left: Record, right: Record) -> Elements:
         if twin is not None:
             both = joined_twins(element, twin) or _rewritten_claim(element, twin)
             if both is None:
-                # Only after a store was brought back from a copy behind our back: both sides must choose alike.
+                # Only a store that was replaced with an old copy reuses a dot. Both replicas must pick the same
+                # version.
                 both = twin if repr(twin.value) > repr(element.value) else element
             if both != element:
                 lost.append(element)
@@ -65,8 +66,8 @@ def sync_elements(left: Record, right: Record) -> Elements:
 
 
 def _rewritten_claim(element: Element, twin: Element) -> Element | None:
-    """Of two forms of one lifetime element, the one that a conversion has rewritten
-    (`node.buckets.conversion_rules`)."""
+    """Choose between two forms of one TTL element: the one that a bucket conversion has rewritten wins
+    (`node.buckets.conversion_rules`). Returns None for other elements."""
     one, other = element.value, twin.value
     if not isinstance(one, Expiry) or not isinstance(other, Expiry):
         return None
@@ -78,9 +79,9 @@ def _extent(claim: Expiry) -> tuple[bool, int, int, bool, bool]:
 
 
 def differences(mine: Elements, theirs: Elements) -> tuple[list[Element], list[Element]]:
-    """The elements that only one of both has, in their order.
+    """The elements that only `mine` has, and those that only `theirs` has, in order.
 
-    Two versions of a large collection differ in a few elements, so whole blocks are compared first.
+    Two versions of a large collection differ in few elements, so whole blocks are compared first.
     """
     only_mine: list[Element] = []
     only_theirs: list[Element] = []
@@ -106,7 +107,7 @@ def differences(mine: Elements, theirs: Elements) -> tuple[list[Element], list[E
 
 
 def _changed(elements: Elements, lost: list[Element], gained: list[Element]) -> Elements:
-    """`elements` without the `lost` ones, and with those `gained`."""
+    """`elements` without `lost` and with `gained`, in order."""
     if len(lost) + len(gained) > len(elements) // _FEW:
         gone = set(lost)
         return tuple(sorted([element for element in elements if element not in gone] + gained, key=place_of))
@@ -119,12 +120,13 @@ def _changed(elements: Elements, lost: list[Element], gained: list[Element]) -> 
 
 
 def place_of(element: Element) -> tuple[bytes, Actor, int]:
-    """By which elements are ordered; no two of a record have the same."""
+    """The sort key of an element, which is unique within a record."""
     return (element.name, element.actor, element.counter)
 
 
 def unseen_elements(elements: Elements, seen: VersionVector) -> Elements:
-    """The elements that a writer who has seen `seen` does not know, and so does not replace. Without marks."""
+    """The elements that the clock `seen` does not cover, and that its writer therefore does not replace. Observed
+    resets are left out."""
     if not elements:
         return elements
     return tuple(
@@ -137,7 +139,7 @@ def unseen_elements(elements: Elements, seen: VersionVector) -> Elements:
 
 
 def before_each(elements: Sequence[Element], clock: VersionVector) -> VersionVector:
-    """`clock` without the events of `elements`, and all later ones of their actors."""
+    """`clock`, lowered so that it covers none of the events that wrote `elements`."""
     lowered = dict(clock)
     for element in elements:
         before = end_of_block(element.counter) - BLOCK

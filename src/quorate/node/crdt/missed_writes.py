@@ -1,26 +1,27 @@
-"""Writes of elements that need no read before them, and what becomes of one whose coordinator had missed something.
+"""Writes elements without reading first, and corrects the write if its coordinator had missed another.
 
-Increments, assignments and DEL do the same whatever the key holds, so they are sent at once. A replica that knew more
-returns the record that it held. The first event then stays as it is. The replies are computed again, and a second event
-completes the first: it replaces the values that were missed, and corrects the lifetime. It leaves a member
-that another write has replaced or removed since.
+Increments, assignments and DEL have the same effect whatever the key holds, so they are sent immediately. A replica
+that knew more returns its previous record. The first event stays as it is. The coordinator computes the replies again,
+and writes a second event that replaces the missed values and corrects the TTL. That event skips members that another
+write has replaced or removed since.
 
-The reply to an assignment or DEL says whether it was the first. Clocks cannot tell a write that was missed from a
-concurrent one. So only the key's first replica skips the read for these, and counts the other as earlier. Other
+The reply to an assignment or DEL reveals whether it came first, and clocks cannot tell a missed write from a concurrent
+one. So only the key's first replica skips the read for these commands, and counts the other write as earlier. Other
 coordinators read first, and keep their replies.
 
 Another write may replace the first event, and overtake it on the way to a replica. The event then precedes that write,
-and keeps its first reply. If the replica knew further writes, they may have come before it, so its outcome is unknown.
-A put's second round is such a write, so the coordinator waits for missed puts to end (`node.crdt.open_puts`).
-A put may also miss an event that has followed a read. That event comes after the put, and is completed in the same way.
+and keeps its first reply. If the replica also knew further writes, they may have come earlier, so the outcome is
+unknown. A put's second round is such a write, so the coordinator waits for missed puts to end (`node.crdt.open_puts`).
 
-A request that should have been refused, such as an increment of text, is stored by then, and a read may have seen it.
-So its outcome is unknown, and it loses to the write that it missed. A coordinator that may be stale reads first, so
-this takes a write that was missed without any sign of a failure. If a put with a context only hides the request's
-type, the request stands, and its reply comes from the hidden elements.
+A put may also miss an event that followed a read. That event comes after the put, and is corrected in the same way.
 
-The outcome is also unknown if the first event has expired before the second, with a lifetime that a missed write had
-removed. To apply the requests again could count them twice.
+A request that should have been refused, such as an increment of text, is already stored, and a read may have seen it.
+So its outcome is unknown, and it loses to the write that it missed. This is rare, because a coordinator reads first
+after any sign of a failure. If a put with a context only hides the request's type, the request stands, and its reply
+comes from the hidden elements.
+
+The outcome is also unknown if the first event expires before the second, by a TTL that a missed write had removed.
+Applying the requests again could count them twice.
 """
 
 from __future__ import annotations
@@ -50,16 +51,17 @@ from quorate.node.crdt.writes import ElementWrite
 from quorate.node.expiry.key_epochs import key_epoch_of
 
 Reply = tuple[Outcome, ...] | CallerError | None
-"""Of one request. None: its outcome is unknown."""
+"""The result of one request: its outcomes, its error, or None if the outcome is unknown."""
 _NEED_NO_READ: Final = (ADD, ASSIGN, RAISE)
 
 
 def need_no_read(requests: Sequence[tuple[Change, ...]], at_first_replica: bool) -> bool:
-    """Can `complete` make these right afterwards? They must all do the same, so that their order does not matter."""
+    """True if `FirstEvent.complete` can correct these requests afterwards. They must all have the same action, so that
+    their order does not matter."""
     action = requests[0][0].action
     if action != ADD and not at_first_replica:
         return False
-    if is_long(requests[0]):  # `complete` cannot work in steps.
+    if is_long(requests[0]):  # `complete` cannot work incrementally.
         return False
     if action not in _NEED_NO_READ:
         return all(changes == DELETE for changes in requests)
@@ -71,7 +73,7 @@ def need_no_read(requests: Sequence[tuple[Change, ...]], at_first_replica: bool)
 
 
 def last_writer(record: Record | None, since: int) -> int:
-    """The member that last changed the elements of `record`. 0: it holds none, or none after the HLC time `since`."""
+    """The member that last changed the elements of `record`, or 0 if none has after the HLC time `since`."""
     member = 0
     if record is not None and has_names(record.elements):
         for element in record.elements:
@@ -83,9 +85,10 @@ def last_writer(record: Record | None, since: int) -> int:
 
 
 def put_writers(record: Record, known: VersionVector) -> list[int]:
-    """The members that may have coordinated a put that `record` covers and `known` does not.
+    """The members that may have coordinated a put that `record` covers and the clock `known` does not.
 
-    A put that has lost by its time shows only in the clock. So each new event counts, unless it has changed elements.
+    A put that has lost under last-write-wins shows only in the clock. So every new event counts, unless it changed
+    elements.
     """
     actors = [one.actor for one in record.siblings if not covers(known, one.actor, one.counter)]
     of_elements = [element.actor for element in lifetime_elements(record.elements)]
@@ -96,7 +99,7 @@ def put_writers(record: Record, known: VersionVector) -> list[int]:
 
 
 def replies_of(write: ElementWrite, requests: Sequence[tuple[Change, ...]]) -> list[Reply]:
-    """Apply the requests, one after the other."""
+    """Apply the requests in order, and return the outcomes or the error of each."""
     replies: list[Reply] = []
     for changes in requests:
         try:
@@ -107,10 +110,10 @@ def replies_of(write: ElementWrite, requests: Sequence[tuple[Change, ...]]) -> l
 
 
 def _reveal(kind: bytes, informed: ElementWrite, second: ElementWrite) -> None:
-    """A missed put with a context that hides a type may also have removed some of its elements, which changes the
-    replies.
+    """Let both writes change elements of the type `kind` if a missed put with a context hides them. That put may have
+    removed some of them, which changes the replies.
 
-    A put without one leaves only elements that it has raced with. Those writes come before it, and keep their replies.
+    A put without a context leaves only elements that it raced with. Their writes precede it, and keep their replies.
     """
     has_context = not any(one.kind & BLIND for one in informed.event.found.siblings[-1:])
     if has_context and informed.reveal(kind):
@@ -118,7 +121,8 @@ def _reveal(kind: bytes, informed: ElementWrite, second: ElementWrite) -> None:
 
 
 class FirstEvent:
-    """The event of `write`, which has made `sent` of `built_on`."""
+    """A write that a second round can correct. It was applied to the record `built_on`, and produced the record
+    `sent`."""
 
     def __init__(self, write: ElementWrite, built_on: Record, sent: Record, replies: list[Reply]) -> None:
         self.dot = write.dot
@@ -128,17 +132,17 @@ class FirstEvent:
         self.sent = sent
         self.replies = replies
         self.has_read = False
-        """The event follows a read, so the writes that it has missed are concurrent with it."""
+        """True if the coordinator read first, so that any write it missed is concurrent."""
         self.rivals: Collection[int] = ()
-        """Members whose writes may also skip the read, and need not be seen here: those of other regions."""
+        """The members of other regions, whose writes may also skip the read and need not have arrived here."""
 
     def complete(
         self, second: ElementWrite, requests: Sequence[tuple[Change, ...]], held: Sequence[Record], rules: Rules
     ) -> list[Reply]:
-        """Make `second`, an event on all that is known by now, and return the replies.
+        """Apply the correction to `second`, a write on everything known by now, and return the final replies.
 
-        `held`: what other nodes held when the first event reached them. A DEL that has missed nothing to remove leaves
-        `second` unchanged: a second event would only remove the writes that have followed the first.
+        `held` are the records that other nodes had when the first event reached them. A DEL that missed nothing leaves
+        `second` unchanged, because a second event would remove only later writes.
         """
         before = self.built_on
         for record in held:
@@ -175,7 +179,7 @@ class FirstEvent:
             return replies
         if requests[0][0].action == RAISE and not withdrawn:
             self._correct_sketch(second, requests, informed.event.found.elements)
-            # Elements that raised nothing in the first event are not in its sketch, and the key may have lost them.
+            # Items that raised no register in the first event are not in its sketch, and the key may have lost them.
             replies_of(second, [one for at, one in enumerate(requests) if self.replies[at] == (0,) != replies[at]])
         second.event.expiry_ms, second.event.own = informed.event.expiry_ms, informed.event.own
         second.event.restarts_ttl = withdrawn < len(requests)
@@ -195,7 +199,7 @@ class FirstEvent:
         return any(element.dot == self.dot for element in elements_of(record.elements, name))
 
     def _overtaken(self, second: ElementWrite, requests: Sequence[tuple[Change, ...]]) -> set[bytes]:
-        """The names whose new elements a later write has replaced or removed. They must not be assigned again."""
+        """The assigned names that a later write has replaced or removed. They must not be assigned again."""
         found, names = second.event.found, {one.name for changes in requests for one in changes if one.action == ASSIGN}
         standing = [
             element
@@ -206,7 +210,7 @@ class FirstEvent:
         return names - {element.name for element in standing if element.dot == self.dot}
 
     def _expired_wrongly(self, second: ElementWrite, informed: ElementWrite) -> bool:
-        """Have the event's elements expired, although the lifetime that they should have got has not ended?"""
+        """True if the event's elements have expired, although the TTL that they should have had is still running."""
         if not any(
             element.actor == self.dot[0] and element.time == self.time for element in second.event.found.expired
         ):
@@ -215,9 +219,9 @@ class FirstEvent:
         return not 0 < expiry_ms <= second.event.now_ms and expiry_ms != key_epoch_of(self.sent, self.now_ms).expiry_ms
 
     def _correct_sketch(self, second: ElementWrite, requests: Sequence[tuple[Change, ...]], before: Elements) -> None:
-        """The event has continued its actor's sketch. If a missed write had ended that, only the new elements stay.
+        """If a missed write had reset the sketch that the event added to, keep only the new items.
 
-        A sketch with a log needs no correction, because that write has left a mark.
+        A sketch with a log needs no correction, because that write has stored an observed reset.
         """
         name = requests[0][0].name
         if any(element.time == self.time and has_log(element) for element in elements_of(self.sent.elements, name)):
@@ -231,11 +235,12 @@ class FirstEvent:
             second.correct(name, self.dot, greatest_bytes(added))
 
     def _without_event(self, record: Record) -> Record:
-        """What a node would hold if others had not told it of the event already. It is only read, never stored."""
+        """`record` as it would be if the first event had not reached it by another route. The result is never
+        stored."""
         if not covers(record.clock, *self.dot):
             return record
         replaced, written = differences(self.built_on.elements, self.sent.elements)
-        places = {place_of(element) for element in written}  # A sum that has got a mark is on both sides.
+        places = {place_of(element) for element in written}  # A shard that has only gained a reset is in both lists.
         replaced = [element for element in replaced if place_of(element) not in places]
         elements = sorted([element for element in record.elements if element.dot != self.dot] + replaced, key=place_of)
         siblings = [one for one in record.siblings if one.dot != self.dot]
@@ -243,7 +248,7 @@ class FirstEvent:
         return Record(record.clock, sorted(siblings, key=lambda one: one.dot), tuple(elements))
 
     def _misses_values(self, before: Record, requests: Sequence[tuple[Change, ...]]) -> bool:
-        """Is there anything that the event should have replaced, and did not know?"""
+        """True if `before` holds a value that the first event should have replaced, and had not seen."""
         action, known = requests[0][0].action, self.built_on.clock
         if action == CLEAR:
             dots = [one.dot for one in before.siblings if one.kind != TOMBSTONE]
@@ -255,7 +260,8 @@ class FirstEvent:
         return any(not covers(known, *element.dot) for name in names for element in elements_of(before.elements, name))
 
     def _was_wrong(self, change: Change, error: CallerError | None, informed: ElementWrite) -> bool:
-        """Did the request have to be refused? Not if its own type is only hidden by a concurrent one, or for size."""
+        """True if the request should have been refused. A size limit does not count, nor a type that is merely hidden
+        by a concurrent one."""
         if isinstance(error, WrongType):
             return not elements_of_type(informed.event.found.elements, change.name[:1])
         return change.action == ADD
@@ -289,11 +295,12 @@ class FirstEvent:
         held: Sequence[Record],
         before: Record,
     ) -> tuple[Outcome, ...]:
-        """Two coordinators may add the same member, or delete the same key, and each hear of the other. One of them
-        must keep its first reply, or no client is told that it made the change.
+        """Choose between the `first` and the `informed` outcome of each change.
 
-        This one keeps it if the others followed it. Times decide only against `rivals`: any other event may have been
-        acknowledged before this one began, whatever its time.
+        Two coordinators may add the same member or delete the same key, and each learn of the other. One must keep its
+        first outcome, or no client is told that it made the change. This one keeps it if the others followed it.
+        Timestamps decide only against `rivals`: any other event may have been acknowledged before this one began,
+        whatever its time.
         """
         outcomes = list(informed)
         for place, change in enumerate(changes):

@@ -2,12 +2,13 @@
 
 A put is *open* until its coordinator has replied. Its second round may reset elements (`dynamo.quorum.second_round`),
 and no record shows whether it will. A reply that is computed from an open put and the elements beside it may therefore
-fit no order of the commands. So the coordinator of the elements reads the key from the put's coordinator, which answers
-when its puts of the key have ended. Puts never wait for this read, so there is no deadlock.
+fit no order of the commands. So the write reads the key from the put's coordinator, which answers when its puts of that
+key have ended. Puts never wait for this read, so there is no deadlock.
 
-If that node is unreachable or slow, the write counts the put as ended. It usually is, and buckets must stay writable.
+If that node is unreachable or slow, the write assumes that the put has ended, because the bucket must stay writable.
 
-Rejected: adding the increment again on top of the put. A drain that had read the first one would count it twice.
+Adding the increment again on top of the put would not work: a read-and-reset that saw the first one would count it
+twice.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _TIME_SHARE: Final = 4
 
 
 class _Watched:
-    """Takes the place of a put's callback, so that puts without a race need no bookkeeping."""
+    """Wraps a put's callback to notify watchers, so that puts without a race need no bookkeeping."""
 
     def __init__(self, callback: Callable[[Any], None]) -> None:
         self._callback = callback
@@ -55,7 +56,8 @@ def _watched(callback: Callable[[Any], None], watcher: Callable[[], None]) -> _W
 
 
 def _in_first_round(coordinator: Coordinator, key: bytes) -> list[PutOperation | BatchedPut]:
-    """A put in its second round is left out, because this node already holds its result."""
+    """This node's puts of `key` that are in their first round. For a put in its second, this node already holds the
+    result."""
     puts: list[PutOperation | BatchedPut] = []
     for number, one in coordinator.peers.requests.pending.items():
         if isinstance(one, PutOperation):
@@ -81,7 +83,8 @@ def _after_own_puts(coordinator: Coordinator, key: bytes, limit_ms: int, then: C
 
     for put in puts:
         put.reply = _watched(put.reply, partial(end, 1))
-        if isinstance(put, PutOperation) and put.on_contested is not None:  # It is called instead of the reply.
+        # A put with a conflict calls this, not `reply`.
+        if isinstance(put, PutOperation) and put.on_contested is not None:
             put.on_contested = _watched(put.on_contested, partial(end, 1))
     if puts:
         coordinator.ports.scheduler.call_later(limit_ms, partial(end, left))
@@ -90,7 +93,8 @@ def _after_own_puts(coordinator: Coordinator, key: bytes, limit_ms: int, then: C
 
 
 def on_read(coordinator: Coordinator, read: Handler, member: int, message: ReadAfterPuts, age_ms: float) -> None:
-    """`read`: the replica's handler of `Read`."""
+    """Handle a `ReadAfterPuts`: wait for this node's open puts, then pass it to `read`, the replica's handler of
+    `Read`."""
 
     def answer(_: None) -> None:
         if split_storage_key(message.key)[0] in coordinator.bootstrap.held_back:
@@ -102,7 +106,8 @@ def on_read(coordinator: Coordinator, read: Handler, member: int, message: ReadA
 
 
 async def records_after(coordinator: Coordinator, key: bytes, writers: list[int], left_ms: int) -> list[bytes]:
-    """The records that the other replicas among `writers` hold when the open puts of all `writers` have ended."""
+    """Wait for the open puts of the members `writers` to end, and return the records of the other replicas among
+    them."""
     peers, view = coordinator.peers, coordinator.view
     limit_ms = max(1, min(int(coordinator.ports.options.retry_ms), left_ms // _TIME_SHARE))
     if peers.own_number in writers:

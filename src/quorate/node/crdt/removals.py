@@ -1,15 +1,15 @@
-"""Which writes need replicas of their key, and how many.
+"""Decides which writes need replicas of their key rather than fallbacks, and how many.
 
-A write replaces only what the nodes that store it hold. A value that fallbacks accept ends up beside the older one, and
-is shown in its place. A removal would leave the older value in view when the replicas return, and so would a value that
-expires. Both are therefore refused without replicas, unless their context names what they replace.
+A write replaces only what the nodes that store it hold. A value that only fallbacks accept ends up beside the older
+one, and is shown in its place. But after a removal, or a value that expires, the older value would reappear when the
+replicas return. So both are refused without replicas, unless their context names what they replace.
 
-One replica that holds the key is enough, so both sides of a partition stay writable: it removes what it has, and a
-write that it has not received counts as concurrent. A replica that holds nothing may have missed the value, and needs
-others (`overlap`). If a put has missed a value that was also put without a context, that value expires with it
-(`causality.dotted_version_vectors.live_siblings`).
+One replica that holds the key is enough, so both sides of a partition stay writable. It removes what it has, and writes
+that it has not received count as concurrent. A replica that holds nothing may have missed the value, so more are needed
+(`overlap`). If a put has missed a value that was also put without a context, that value expires with it
+(`dynamo.versions.dotted_version_vectors.live_siblings`).
 
-Rejected: deleting by time when the replicas return. A fast clock would then remove writes that came later.
+Deleting by timestamp when the replicas return would let a fast clock remove later writes.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ NEEDS_REPLICA: Final = (
 
 
 def overlap(n: int, bucket_w: int, w: int) -> int:
-    """How many of `n` replicas include one with each write that `bucket_w` of them have acknowledged. It is one if the
-    bucket, or the request with its `w`, has chosen quorums that need not overlap."""
+    """How many of `n` replicas are sure to include one that has each write acknowledged by `bucket_w` of them. The
+    result is 1 if the bucket or the request's `w` has chosen quorums that need not overlap."""
     return max(1, min(w, n - bucket_w + 1)) if 2 * bucket_w > n else 1
 
 
@@ -66,7 +66,7 @@ def _sets_expiry(change: Change) -> bool:
 
 
 def _expires(request: PutRequest) -> bool:
-    """True if `request` replaces the key with a value that has a lifetime of its own, or may have."""
+    """True if `request` replaces the key with a value that has, or may have, its own TTL."""
     changes = request.changes
     if not changes:
         return request.ttl_ms > 0 or request.expiry_ms > 0
@@ -77,8 +77,7 @@ def _expires(request: PutRequest) -> bool:
 def needs_replica(
     request: PutRequest, last_write_wins: bool, members: Collection[int], all_replicas: Collection[int]
 ) -> bool:
-    """True if `request` could leave an older value in view unless replicas see it. `all_replicas`: those of all
-    regions."""
+    """True if an older value could reappear unless replicas store `request`. `all_replicas` includes every region."""
     if not is_removal(request) and (last_write_wins or not _expires(request)):
         return False
     if request.changes or request.context is None:

@@ -1,4 +1,4 @@
-"""The value of a change `RESCORE`: a member's new score as a function of the one that the coordinator finds."""
+"""Encodes and applies the value of a `RESCORE` change, which computes a member's new score from its current one."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ Aggregate = Callable[[float, float], float]
 
 
 def number(value: float) -> float:
-    """Infinities that cancel each other give 0, as in Redis."""
+    """Replace NaN with 0, as Redis does when infinities cancel each other."""
     return 0.0 if isnan(value) else value
 
 
@@ -24,7 +24,8 @@ _VALUE: Final = Struct(">dBd")
 
 
 def encode(weight: float, aggregate: Aggregate | None = None, other: float = 0.0) -> bytes:
-    """Multiply the score by `weight`. With an `aggregate`, combine that with `other`, which a new member gets."""
+    """Encode a change that multiplies the score by `weight`. An `aggregate` then combines the product with `other`, and
+    gives an absent member the score `other`."""
     return _VALUE.pack(weight, _AGGREGATES.index(aggregate), other)
 
 
@@ -36,7 +37,7 @@ def is_valid(value: object) -> bool:
 
 
 def applied(value: bytes, score: float | None) -> float | None:
-    """The score afterwards. None: the member is absent."""
+    """The score after the change `value`. For both `score` and the result, None means that the member is absent."""
     weight: float
     other: float
     weight, place, other = _VALUE.unpack(value)

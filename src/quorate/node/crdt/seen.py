@@ -1,4 +1,5 @@
-"""What a client has read of one string, field or member, so that `changes.REMOVE_SEEN` can remove exactly that."""
+"""Encodes the versions of a string, field or member that a client has read, so that `REMOVE_SEEN` removes only
+those."""
 
 from __future__ import annotations
 
@@ -17,7 +18,7 @@ _DECODER = msgspec.msgpack.Decoder(Context)
 
 
 def of_string(context: Context, siblings: Iterable[Sibling]) -> bytes:
-    """`context`: that of the read. Its marks hold the totals of the runs. `siblings`: what the read has returned."""
+    """Encode the versions of a string, given the `context` and the `siblings` that the read returned."""
     marks = tuple([mark for mark in context.marks if mark.name == COUNTER])
     context = without_unread_strings(context)
     names = latest_of(tuple(map(name_of_put, siblings)))
@@ -27,14 +28,14 @@ def of_string(context: Context, siblings: Iterable[Sibling]) -> bytes:
 
 
 def of_elements(elements: Iterable[Element]) -> bytes:
-    """`elements`: those of one name, as readers get them. Their sums lack what had been reset before."""
+    """Encode the versions of one element as readers get them, that is, without increments that were already reset."""
     elements = list(elements)
     clock: dict[Actor, int] = {}
     for element in elements:
         clock[element.actor] = max(element.counter, clock.get(element.actor, 0))
     since = min(
         [element.time for element in elements], default=0
-    )  # The clock also covers older elements that had expired.
+    )  # The clock also covers older elements that had expired, and `since` excludes them.
     return msgspec.msgpack.encode(Context(clock, marks=tuple(marks_for(elements)), since=since))
 
 
@@ -49,7 +50,7 @@ def includes(context: Context, string: Sibling) -> bool:
 
 
 def decode(value: bytes) -> Context:
-    """Raises `CallerError`."""
+    """Decode the value of a `REMOVE_SEEN`. Raises `CallerError` if it is malformed."""
     try:
         return _DECODER.decode(value)
     except msgspec.DecodeError as error:

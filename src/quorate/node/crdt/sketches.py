@@ -1,16 +1,16 @@
-"""An actor's sketch of a HyperLogLog in an always-writable bucket.
+"""One actor's sketch of a HyperLogLog in an always-writable bucket.
 
-A sketch cannot separate its elements. If its actor adds one while another node deletes the key, the whole sketch would
-survive. So a sketch is a *run*, like a partial sum, and a reset leaves a mark with the time of the last addition that
-it has seen (`node.crdt.sums`). The sketch has a *log* of its recent additions, from which readers build the rest.
+Items cannot be subtracted from a sketch. If an actor adds one while another node deletes the key, the whole sketch
+would survive. So a sketch is treated as a counter shard, and a reset records the time of the last addition that it saw
+(`node.crdt.sums`). The sketch keeps a *log* of its recent additions, from which readers rebuild what the reset missed.
 
-The log reaches back as far as a reset can be under way. A replica that is cut off may reset much later, but only what
-it had received. So the actor then leaves the sketch as it is, with its log, and begins another.
+The log covers the time for which a reset can be in flight. A replica that is cut off may reset much later, but only
+what it had received. So when the actor loses contact, it freezes the sketch with its log, and begins another.
 
-An addition is dropped from the log if a later one has raised the same register as high. No reset sees only the later
-one, so this is exact. It leaves only a few additions for each register.
+An addition leaves the log if a later one has raised the same register at least as high. No reset sees only the later
+one, so the result stays exact. Only a few additions remain for each register.
 
-The bytes are the registers, `_HEAD`, and for each event `_EVENT` and its additions.
+The encoding is the registers, `_HEAD`, and for each event an `_EVENT` followed by its additions.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ from quorate.node.crdt.elements import HYPERLOGLOG, greatest_bytes, value_of
 from quorate.node.crdt.hyperloglog import REGISTERS
 
 SKETCHES_MAX: Final = 4
-"""Of one actor. If it needs more, the last one keeps its whole log instead."""
+"""The most sketches of one actor. If it needs more, its last sketch keeps its whole log instead."""
 SHORT_LOG_BYTES: Final = 4_096
-"""A log of this size is not worth shortening."""
+"""A log up to this size is not worth shortening."""
 
 _counter: Final = attrgetter("counter")
 _HEAD: Final = Struct(">QQQQI")
 _EVENT: Final = Struct(">QH")
-"""Its HLC time, and the number of its additions."""
+"""The header of an event in the log: its HLC time, and the number of its additions."""
 _ADDITION: Final = Struct(">HB")
-"""A register and its value."""
+"""One addition in the log: a register's index and value."""
 _LOG_AT: Final = REGISTERS + _HEAD.size
 _NOT_EMPTY: Final = re.compile(rb"[^\0]")
 
@@ -44,13 +44,14 @@ _NOT_EMPTY: Final = re.compile(rb"[^\0]")
 class Sketch(NamedTuple):
     registers: bytes
     run: int
-    """The counter of the event that began it."""
+    """The counter of the event that began this sketch."""
     lost_ms: int
-    """The loss of contact after which it began, or 0. Only compared for equality, because clocks can step back."""
+    """The time of the loss of contact after which this sketch began, or 0. It is only compared for equality, because
+    clocks can step back."""
     logged_after: int
     """The log has all additions after this HLC time."""
     absorbed: int = 0
-    """The counter of the first event of the older sketches that it includes; 0: it includes none."""
+    """The counter of the first event in the older sketches that this one includes, or 0 if it includes none."""
     thinned_bytes: int = 0
     """The size of the log when it was last thinned."""
     log: bytes = b""
@@ -60,7 +61,7 @@ class Sketch(NamedTuple):
         return b"".join([self.registers, head, self.log])
 
     def raised(self, registers: bytes, time: int) -> Sketch:
-        """After the event at `time` has added a sketch."""
+        """This sketch after the event at the HLC `time` has added `registers`."""
         log, thinned_bytes = self.log, self.thinned_bytes
         if time > self.logged_after:
             places = [found.start() for found in _NOT_EMPTY.finditer(registers)]
@@ -72,7 +73,7 @@ class Sketch(NamedTuple):
         return self._replace(registers=registers, thinned_bytes=thinned_bytes, log=log)
 
     def absorbing(self, older: Sequence[Element]) -> Sketch:
-        """With the elements of its actor's older sketches."""
+        """This sketch merged with the `older` sketches of its actor."""
         begins = [
             sketch_in(element).absorbed or sketch_in(element).run if has_log(element) else element.counter
             for element in older
@@ -80,11 +81,12 @@ class Sketch(NamedTuple):
         return self._replace(registers=union(older, self.registers), absorbed=min([self.absorbed or self.run, *begins]))
 
     def is_overdue(self, now_ms: int, kept_ms: int) -> bool:
-        """Should the log be shortened? It may get twice as old as it has to, so that few writes do that."""
+        """True if the log should be shortened. It may grow twice as old as necessary, so that few writes pay for
+        that."""
         return len(self.log) > SHORT_LOG_BYTES and next(_events(self.log))[0] >> LOGICAL_BITS < now_ms - 2 * kept_ms
 
     def shortened(self, time: int) -> Sketch:
-        """Without the log up to an HLC time."""
+        """This sketch without the log entries up to the HLC `time`."""
         at, logged_after = 0, self.logged_after
         for event_time, _, end in _events(self.log):
             if event_time > time:
@@ -94,7 +96,8 @@ class Sketch(NamedTuple):
         return self._replace(logged_after=logged_after, thinned_bytes=min(self.thinned_bytes, len(log)), log=log)
 
     def after_reset(self, time: int) -> Sketch:
-        """Only the additions after an HLC time. It stays whole if the log does not reach back so far."""
+        """A sketch of only the additions after the HLC `time`; the whole sketch if the log does not reach back that
+        far."""
         if time < self.logged_after:
             return self
         rest, registers = self.shortened(time), bytearray(REGISTERS)
@@ -105,20 +108,20 @@ class Sketch(NamedTuple):
 
 
 class Writer:
-    """Adds the registers in `added`, an element of the event, to the sketches of its actor."""
+    """Adds the registers of the new element `added` to the sketches of its actor."""
 
     def __init__(self, added: Element, now_ms: int, kept_ms: int, lost_ms: int) -> None:
-        """`kept_ms`: how long a reset can be under way. `lost_ms`: when (Unix milliseconds) a replica last became
-        unreachable, if one may still hold a reset; 0: none may."""
+        """A reset can be in flight for `kept_ms`. `lost_ms` is the Unix time at which a replica last became
+        unreachable, or 0 if no replica can still hold an undelivered reset."""
         self._added = added
         self._now_ms = now_ms
         self._kept_ms = kept_ms
         self._lost_ms = lost_ms
 
     def add(self, own: list[Element], raises: bool) -> list[Element] | None:
-        """Those of the actor's elements `own` that stay, and then the new one. None: nothing has to be stored.
+        """Return the actor's elements `own` that remain, followed by the new one; None if nothing has to be stored.
 
-        `raises`: the key's estimate may change. Otherwise the elements matter only if a reset is on its way.
+        `raises` says that the key's estimate may change. Otherwise the addition matters only if a reset is in flight.
         """
         added, now_ms, lost_ms = self._added, self._now_ms, self._lost_ms
         registers, logged = added.value, list(filter(has_log, own))
@@ -128,7 +131,7 @@ class Writer:
         others = [element for element in own if element is not last]
         counter = added.counter + any(
             element.dot == added.dot for element in others
-        )  # The event may have assigned one.
+        )  # This event may have used its first counter to assign a sketch.
         is_shared = sketch is not None and 0 < lost_ms != sketch.lost_ms
         if last is None or sketch is None or (is_shared and len(own) < SKETCHES_MAX and last.time < added.time):
             if not raises and not lost_ms:
@@ -143,7 +146,7 @@ class Writer:
         else:
             return None
         if others and not lost_ms and sketch.logged_after >> LOGICAL_BITS < now_ms - self._kept_ms:
-            # Each reset that is still to arrive has seen the older sketches whole.
+            # Every reset that can still arrive has seen all of the older sketches.
             others, sketch = [], sketch.absorbing(others)
         return [*others, Element(added.name, added.actor, counter, added.time, sketch.encoded())]
 
@@ -155,20 +158,20 @@ def union(elements: Sequence[Element], registers: bytes) -> bytes:
 
 
 def includes(elements: Sequence[Element], registers: bytes) -> bool:
-    """True if `registers` would raise none of these sketches' registers."""
+    """True if `registers` would raise no register of the union of these sketches."""
     before = value_of(elements)
     assert isinstance(before, bytes)
     return greatest_bytes([before, registers]) == before
 
 
 def has_log(element: Element) -> bool:
-    """False for other types, and for sketches that were assigned, as by COPY, or stored by an old release."""
+    """True for a sketch with a log. Sketches that were assigned, as by COPY, or stored by an old release have none."""
     value = element.value
     return element.name == HYPERLOGLOG and isinstance(value, bytes) and len(value) >= _LOG_AT
 
 
 def sketch_in(element: Element) -> Sketch:
-    """`element` has a log."""
+    """Decode the sketch in `element`, which must have a log."""
     value = element.value
     assert isinstance(value, bytes)
     run, lost_ms, logged_after, absorbed, thinned_bytes = _HEAD.unpack_from(value, REGISTERS)
@@ -180,7 +183,7 @@ def _event(time: int, additions: list[tuple[int, int]]) -> bytes:
 
 
 def _events(log: bytes) -> Iterator[tuple[int, int, int]]:
-    """The time of each, and where its additions begin and end."""
+    """Yield each event's HLC time, and the offsets at which its additions begin and end."""
     at = 0
     while at < len(log):
         time, count = _EVENT.unpack_from(log, at)

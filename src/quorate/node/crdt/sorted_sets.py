@@ -1,7 +1,7 @@
-"""A sorted set as readers see it: by name and by score.
+"""Reads a sorted set by name and by score.
 
-A paged one stores both orders. For others the order by score is computed. Large ones of an old release keep it in a
-cache until a write pages them.
+A paged set stores both orders. For any other, the order by score is computed. Large sets that an old release stored
+keep that order in a cache until a write pages them.
 """
 
 from __future__ import annotations
@@ -19,22 +19,22 @@ from quorate.node.pages.layout import entry_in, order_key
 from quorate.node.pages.members import Members, PagedMembers, bounded
 
 Entry = tuple[float, bytes]
-"""(score, member)"""
+"""A member of a sorted set, as (score, name)."""
 _FEW: Final = 20
-"""If more than one element in so many is new, all members are sorted again."""
+"""If more than one element in this many has changed, sorting all members is faster than inserting each."""
 _score: Final = itemgetter(0)
 _name: Final = attrgetter("name")
 
 
 class Place(NamedTuple):
-    """Where a range begins or ends: before all that is equal to `value`, or after it. None: at the end."""
+    """One end of a range: before all members equal to `value`, or `after` them. None is the end of the set."""
 
     value: float | bytes | None
     after: bool
 
 
 class SortedSet:
-    """A sorted set; or a set, whose members all have the score 1, as in Redis."""
+    """A view of a sorted set. It also reads a plain set, whose members all have the score 1, as in Redis."""
 
     __slots__ = ("_members", "_ranked", "elements")
 
@@ -45,13 +45,13 @@ class SortedSet:
 
     @property
     def ranked(self) -> list[Entry]:
-        """All members, by score, and those of one score by name. Not to be changed."""
+        """All members, sorted by score and then by name. Callers must not modify the list."""
         if self._ranked is None:
             self._ranked = sorted(self.entries())
         return self._ranked
 
     def followed_by(self, elements: Elements) -> SortedSet:
-        """The sorted set that these elements are. If few of them are new, its order is worked out of this one's."""
+        """The next version of this set. If few of `elements` have changed, it reuses this version's order."""
         new = SortedSet(elements)
         if self._ranked is None:
             return new
@@ -70,7 +70,7 @@ class SortedSet:
         return new
 
     def entries(self) -> list[Entry]:
-        """All members, by name."""
+        """All members, sorted by name."""
         return _entries(self.elements)
 
     def score(self, member: bytes) -> float | None:
@@ -78,7 +78,7 @@ class SortedSet:
         return _number(value_of(found)) if found else None
 
     def rank(self, member: bytes) -> int | None:
-        """How many members come before it."""
+        """The number of members that precede `member` by score, or None if it is absent."""
         score = self.score(member)
         return None if score is None else bisect_left(self.ranked, (score, member))
 
@@ -86,11 +86,11 @@ class SortedSet:
         return len(self._members if self._ranked is None else self._ranked)
 
     def by_rank(self, begin: int, end: int) -> list[Entry]:
-        """Those with 0 ≤ begin ≤ rank < end."""
+        """The members with 0 ≤ begin ≤ rank < end."""
         return self.ranked[begin:end]
 
     def by_name(self, begin: int, end: int) -> list[Entry]:
-        """The same in the order of the names."""
+        """The members from index `begin` up to `end`, in the order of their names."""
         return _entries(self._members.slice(begin, end))
 
     def score_index(self, place: Place) -> int:
@@ -104,7 +104,7 @@ class SortedSet:
 
 
 class PagedSortedSet(SortedSet):
-    """It has no `elements`, and so no `ranked` and no `entries`. Every method may raise `PagesMissing`."""
+    """A sorted set that is stored in pages. `ranked` and `entries` are empty. Every method may raise `PagesMissing`."""
 
     __slots__ = ("_paged",)
 
@@ -133,7 +133,7 @@ def _entries(elements: Elements) -> list[Entry]:
         return [(1.0, name) for name, _ in values(elements)]
     if len(set(map(_name, elements))) < len(elements):
         return [(_number(value), name) for name, value in values(elements)]
-    # Nearly always, nothing is concurrent. This takes a fifth of the time.
+    # Usually no member has concurrent versions, and this path takes a fifth of the time.
     return list(zip(lone_scores(elements), [element.name[1:] for element in elements], strict=True))
 
 
@@ -143,16 +143,16 @@ def _number(value: object) -> float:
 
 
 class RecentSortedSets:
-    """Large sorted sets that were read last, so that their order is not worked out again for each read."""
+    """An LRU cache of large sorted sets, so that each read need not sort them again."""
 
     def __init__(self, members_min: int, members_max: int) -> None:
         self._members_min = members_min
-        """Smaller ones are not worth a place."""
+        """Smaller sets are not cached."""
         self._members_max = members_max
-        """Of all of them together."""
+        """The most members in all cached sets together."""
         self._members = 0
         self._sets: dict[bytes, SortedSet] = {}
-        """By the key's name, least recently used first."""
+        """The cached sets by key, least recently used first."""
 
     def read(self, name: bytes, elements: Elements) -> SortedSet:
         """The sorted set with these elements."""

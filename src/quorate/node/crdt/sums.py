@@ -1,32 +1,34 @@
-"""Partial sums, and the marks that make each increment count once.
+"""Counter shards, and the observed resets that make each increment count once.
 
-An actor adds to one element of its own for each number. That element holds the total of a *run*: the actor's increments
-since it last saw a reset. A reset (SET, DEL, HSET, ZREM, ...) removes the elements that it sees. But the actor may
-continue the run before it hears of the reset, and its new element holds the whole total again. So the reset leaves a
-*mark* that says how much of the run it has seen, and readers subtract the latest mark of each run.
+Each actor adds its increments to its own element, a *counter shard*. The shard holds their total since the actor last
+saw a reset. A reset (SET, DEL, HSET, ZREM, ...) removes the shards that it sees. But the actor may increment again
+before it receives the reset, and its new element then holds the whole total. So the reset stores an *observed reset*,
+which records how much of the shard it saw. Readers subtract the latest observed reset of each shard.
 
-A HyperLogLog's sketch is a run too (`node.crdt.sketches`). Its marks have no amount.
+A HyperLogLog's sketch is a shard too (`node.crdt.sketches`). Its observed resets have no amount.
 
-A command that sets a lifetime leaves *checkpoints*: marks that count only when what they have seen has expired.
+A command that sets a TTL stores *checkpoints*: observed resets that take effect when the increments they saw expire.
 
-Marks are elements, so they merge like all others. Their number is bounded:
-- An actor needs none for its own runs. A key that is always written at the same node has no marks.
-- There is one mark and one checkpoint for each run, and several only if they were written concurrently.
-- An actor removes the marks of its runs that have ended.
-- Marks of actors that never write again would stay. So of those older than `MARKS_KEPT_MS`, a write keeps only the
-  latest `OLD_MARKS_MAX`, if all replicas have been reachable for `REPAIR_MS`.
-- All marks of a key take at most `ELEMENTS_BYTES_MAX`. To make room, a write drops those that every replica has had
-  `DELIVERY_MS` to answer, or `CATCH_UP_MS` if one may have been away since. If that is not enough, it is refused. The
-  mark of a run that the record still holds is never dropped, because readers need it.
+Observed resets are elements, so they merge like all others. Their number is bounded:
 
-A paged collection keeps all but a few marks in trees instead (`node.pages.mark_trees`).
+- An actor needs none for its own shards, so a key that is always written at one node has none.
+- Each shard has one reset and one checkpoint, and more only if they were written concurrently.
+- An actor removes the resets of its own shards that have ended.
+- Some actors never write again. So of the resets older than `RESETS_KEPT_MS`, a write keeps only the latest
+  `OLD_RESETS_MAX`, provided that all replicas have been reachable for `REPAIR_MS`.
+- Together they take at most `ELEMENTS_BYTES_MAX`. To make room, a write drops those older than `DELIVERY_MS`, or
+  `CATCH_UP_MS` if a replica may have missed them. If that is not enough, the write is refused. Readers need the reset
+  of a shard that the record still holds, so that is never dropped.
 
-A context carries the totals that its reader saw. If they do not fit, it is flagged `PARTIAL`, and the coordinator takes
-them from its own record. It refuses the write if that record is older than the context, or a run has grown since.
+A paged collection keeps most of its observed resets in trees instead (`node.pages.mark_trees`).
 
-A register has no runs: its plain sums all count as run 0, and it leaves no marks. After a change of `conflicts`, nobody
-can tell how much of such a sum an earlier reader has seen. So the sum is never continued, and a context that lacks it
-is refused. The same holds for the sums of feature level 1.
+A context carries the shards' totals that its reader saw. If they do not fit, it is flagged `PARTIAL`, and the
+coordinator takes them from its own record. It refuses the write if that record is older than the context, or a shard
+has grown since.
+
+A register (a key of a `conflicts=none` bucket) stores plain sums, which count as shard 0, and no observed resets. After
+the bucket is converted, nothing shows how much of such a sum an earlier reader saw. So it is never incremented again,
+and a context that lacks it is refused. The same holds for sums that were written at feature level 1.
 """
 
 from __future__ import annotations
@@ -77,15 +79,15 @@ from quorate.node.pages.layout import are_paged
 MARKS_KEPT_MS: Final = 30 * 86_400_000
 OLD_MARKS_MAX: Final = 64
 REPAIR_MS: Final = 86_400_000
-"""The time that repair gets to deliver the runs of a replica that has returned."""
+"""The time allowed for repair to deliver the shards of a replica that has returned."""
 DELIVERY_MS: Final = 60_000
-"""The time in which a reset reaches the replicas that are reachable, and their concurrent increments arrive here."""
+"""The time allowed for a reset to reach all reachable replicas, and for their concurrent increments to arrive here."""
 CATCH_UP_MS: Final = 600_000
-"""The time that a replica gets after its return, before marks that it may have missed are dropped for room."""
+"""The time allowed for a returning replica to catch up, before resets that it may have missed are dropped for room."""
 CONTEXT_SUMS_MAX: Final = 100
-"""The context of a collection with more elements carries no totals. They would not fit into a token."""
+"""A collection with more elements than this has no totals in its context, because they would not fit into a token."""
 _MARK_BYTES: Final = 70
-"""What a mark takes beside the name of its element."""
+"""The size of an observed reset, without the name of its element."""
 _TOO_MANY_MARKS: Final = (
     "this write affects too many counters that another node may be increasing, so increments could count twice. Remove "
     "members with HDEL or ZREM, up to 50000 a minute, when all replicas have been reachable for ten minutes; or remove "
@@ -93,7 +95,7 @@ _TOO_MANY_MARKS: Final = (
 )
 
 Run = tuple[bytes, Actor, int]
-"""The element's name, the actor, and `Sum.run`."""
+"""Identifies a counter shard: the element's name, the actor, and the counter of the event that began the shard."""
 
 _name: Final = attrgetter("name")
 _time: Final = attrgetter("time")
@@ -101,7 +103,7 @@ _MARK_NAME: Final = Struct(">QQQ?")
 
 
 def run_of(element: Element) -> Run:
-    """The run of a partial sum or a sketch."""
+    """The identity of the counter shard or sketch in `element`."""
     value = element.value
     return (
         element.name,
@@ -111,12 +113,12 @@ def run_of(element: Element) -> Run:
 
 
 def is_run(element: Element) -> bool:
-    """False if `element` was assigned."""
+    """True if `element` is a counter shard or a sketch with a log, and False if it was assigned."""
     return _total_in(element) is not None
 
 
 def mark_elements(elements: Elements) -> Elements:
-    """The elements that hold marks."""
+    """The elements that hold observed resets and checkpoints."""
     for at in range(len(elements)):
         if name := elements[at].name:
             return () if name >= EXPIRY else elements[at : bisect_left(elements, EXPIRY, key=_name)]
@@ -128,7 +130,7 @@ def marks_in(elements: Elements) -> list[Mark]:
 
 
 def marks_for(elements: Iterable[Element], reset: bool = True) -> list[Mark]:
-    """The marks of a write that has seen the sums among `elements`."""
+    """The observed resets that a write stores for the shards among `elements`; checkpoints if `reset` is False."""
     marks = []
     for element in elements:
         amount = _total_in(element)
@@ -140,7 +142,7 @@ def marks_for(elements: Iterable[Element], reset: bool = True) -> list[Mark]:
 
 
 def _total_in(element: Element) -> int | float | None:
-    """All that the run of a sum has added, whatever was reset. None: `element` was assigned."""
+    """The total of all increments in a shard, including those that were reset. None if `element` was assigned."""
     value = element.value
     if isinstance(value, bytes):
         return 0 if len(value) > REGISTERS and has_log(element) else None
@@ -148,7 +150,8 @@ def _total_in(element: Element) -> int | float | None:
 
 
 def counting_marks(elements: Elements, since: int) -> dict[Run, Mark]:
-    """The mark that readers subtract from each run. `since`: when the present generation began."""
+    """The observed reset that readers subtract from each shard. Checkpoints count if they precede `since`, the HLC time
+    at which the key's current epoch began."""
     found: dict[Run, Mark] = {}
     for mark in marks_in(elements):
         if mark.reset or mark.time < since:
@@ -159,7 +162,7 @@ def counting_marks(elements: Elements, since: int) -> dict[Run, Mark]:
 
 
 def without_marked(elements: Elements, marks: dict[Run, Mark]) -> Elements:
-    """`elements`, with each sum reduced to the increments that no mark has seen."""
+    """`elements`, with each shard reduced to the increments that its observed reset did not see."""
     if not marks:
         return elements
     names = {run[0] for run in marks} if len(marks) < len(elements) else {element.name for element in elements}
@@ -183,8 +186,8 @@ def without_marked(elements: Elements, marks: dict[Run, Mark]) -> Elements:
 
 
 def for_register(elements: Elements, marks: dict[Run, Mark]) -> Elements:
-    """`without_marked` for a register, which drops the marks. What is left of a run is a plain sum, or an earlier
-    context would subtract its part again."""
+    """Apply the observed resets for a register, which then drops them. The remainder of a shard becomes a plain sum, or
+    an earlier context would subtract its part again."""
     left = []
     for element in without_marked(elements, marks):
         is_rest = isinstance(element.value, Sum) and run_of(element) in marks
@@ -208,11 +211,11 @@ def _rest(element: Element, amount: int | float, mark: Mark) -> Sum | bytes:
 def marks_after(
     before: Elements, new: list[Mark], values: Elements, dot: Dot, time: int, since: int, in_touch_ms: int | None
 ) -> list[Element]:
-    """The elements of marks after the event `dot`, in their order.
+    """The elements that hold observed resets after the event `dot`, sorted. Raises `CallerError` if `new` does not fit.
 
-    `before`: those that there were. `new`: what the event has seen. `values`: the elements of values after the event.
-    `in_touch_ms`: for how long all replicas have been reachable. None: one may be cut off, and continue any run.
-    Raises `CallerError` if the `new` marks do not fit.
+    `before` are those elements before the event, `new` is what the event observed, and `values` are the data elements
+    after it. All replicas have been reachable for `in_touch_ms`. If that is None, one may be cut off and increment any
+    shard.
     """
     if not before and not new:
         return []
@@ -238,32 +241,32 @@ def marks_after(
 
 
 def may_drop_marks(elements: Elements, written: list[Element], now_ms: int) -> bool:
-    """False if a write that replaces at most the elements `written` drops no mark in `elements` for its age or for
-    room.
+    """False if a write that replaces at most `written` cannot drop an observed reset for its age or for room.
 
-    `marks_after` then looks up only the runs of the writer's marks, and of checkpoints that have begun to count.
+    `resets_after` then looks up only the writer's own shards, and those whose checkpoints have taken effect.
     """
     marks = mark_elements(elements)
     old_before = (now_ms - MARKS_KEPT_MS // 2) << LOGICAL_BITS
-    # Each checkpoint may add a reset, and each sum a reset and a checkpoint.
+    # Each checkpoint may add a reset, and each shard a reset and a checkpoint.
     size_bytes = sum(map(_size_of, marks)) + sum([_MARK_BYTES + len(element.name) for element in written])
     return 2 * size_bytes > ELEMENTS_BYTES_MAX or any(element.time < old_before for element in marks)
 
 
 def require_room_for_marks(count: int, name_bytes: int = 0) -> None:
-    """Raise `CallerError` if no key can hold marks for so many sums. This check needs no page of a collection."""
+    """Raise `CallerError` if a key cannot hold observed resets for `count` shards. The check reads no pages."""
     if count * (_MARK_BYTES + name_bytes) > ELEMENTS_BYTES_MAX:
         raise CallerError(_TOO_MANY_MARKS)
 
 
 def with_marks(before: Elements, kept: Elements, seen: tuple[Mark, ...], dot: Dot, time: int) -> Elements:
-    """The elements after the put `dot`, which has `kept` some of those `before`. `seen`: the marks of its context.
+    """The elements after the put `dot`: those of `before` that it has `kept`, and observed resets for the others.
 
-    Raises `CallerError`.
+    `seen` are the observed resets in the put's context. Raises `CallerError` if they do not fit.
     """
     standing = set(kept)
     new = [mark for mark in seen if mark.reset] + marks_for([element for element in before if element not in standing])
-    # The put may replace an equal mark that this node does not hold, and for which the one here was dropped elsewhere.
+    # Store the context's resets again: another replica may have dropped this node's copy for an equal one, which the
+    # put replaces.
     carried = set(seen)
     older = tuple([element for element in mark_elements(before) if element.value not in carried])
     marks = marks_after(older, new, kept, dot, time, 0, None if PARTIAL in carried else 0)
@@ -272,7 +275,7 @@ def with_marks(before: Elements, kept: Elements, seen: tuple[Mark, ...], dot: Do
 
 
 def resets_in(elements: Elements) -> tuple[Mark, ...]:
-    """The marks of resets. A context that covers them replaces them, so it has to carry them."""
+    """The observed resets that a context must carry, because a put with that context replaces the stored ones."""
     resets = [mark for mark in marks_in(elements) if mark.reset]
     if len(resets) > CONTEXT_SUMS_MAX:
         return (*[mark for mark in resets if mark.name == COUNTER], PARTIAL)
@@ -280,12 +283,12 @@ def resets_in(elements: Elements) -> tuple[Mark, ...]:
 
 
 def totals_in(elements: Elements) -> tuple[Mark, ...]:
-    """What the context of a read carries, so that a write with it resets only the increments that were read."""
+    """The resets and shard totals for the context of a read, so that a put with it resets only the increments read."""
     if len(elements) <= CONTEXT_SUMS_MAX:
         totals = marks_for(elements)
         is_partial = are_paged(elements) and any(map(_has_paged_sums, elements))
     else:  # Looking at each element would slow down every read.
-        # An actor continues only its last sketch.
+        # An actor adds only to its latest sketch.
         last = {mark.actor: mark for mark in marks_for(elements_of(elements, HYPERLOGLOG))}
         totals = marks_for(elements_of(elements, COUNTER)) + sorted(last.values(), key=_time)[-CONTEXT_SUMS_MAX:]
         is_partial = _has_type(elements, HASH) or _has_type(elements, SORTED_SET)
@@ -295,7 +298,8 @@ def totals_in(elements: Elements) -> tuple[Mark, ...]:
 
 
 def register_totals_in(elements: Elements) -> tuple[Mark, ...]:
-    """`totals_in` for a register. If its bucket becomes always writable, only a replica can tell if they still hold."""
+    """`totals_in` for a register. The context is flagged `PARTIAL`: if the bucket becomes always writable, only a
+    replica can check that the totals still hold."""
     totals = totals_in(elements)
     if PARTIAL not in totals and (totals or (elements and elements[-1].name == HYPERLOGLOG)):
         return (*totals, PARTIAL)
@@ -313,12 +317,12 @@ def _has_type(elements: Elements, kind: bytes) -> bool:
 
 
 def lacks_totals(record: Record | None, seen: Context) -> bool:
-    """True if neither the context nor `record` tells how much of each run the writer has read."""
+    """True if neither the context nor `record` shows how much of each shard the writer has read."""
     elements = () if record is None else record.elements
     if PARTIAL in seen.marks:
         if record is None or not descends(record.clock, seen.clock):
             return True
-    elif len(elements) <= CONTEXT_SUMS_MAX:  # Version 0.2 did not flag the contexts of large collections.
+    elif len(elements) <= CONTEXT_SUMS_MAX:  # Early releases did not flag the contexts of large collections.
         return False
     carried = {(mark.name, mark.actor, mark.run) for mark in seen.marks}
     for element in elements:
@@ -329,7 +333,7 @@ def lacks_totals(record: Record | None, seen: Context) -> bool:
 
 
 def misses_register_write(record: Record, seen: Context) -> bool:
-    """True if a register may have rewritten sums or sketches since the read `seen`."""
+    """True if the key may have rewritten its sums or sketches as a register since the read that returned `seen`."""
     for element in value_elements(record.elements):
         known = end_of_block(seen.clock.get(element.actor, 0))
         if known >= element.counter:
@@ -342,7 +346,8 @@ def misses_register_write(record: Record, seen: Context) -> bool:
 
 
 def _includes_sketch_read(element: Element, record: Record, seen: Context) -> bool:
-    """A register's sketch has no log, and includes its actor's earlier ones. A copy has none either, but is new."""
+    """True if `element` is a register's sketch that may include one that was read. Such a sketch has no log. A copied
+    sketch has none either, but begins a new epoch."""
     if has_log(element):
         return False
     claims = lifetime_elements(record.elements)
@@ -352,16 +357,16 @@ def _includes_sketch_read(element: Element, record: Record, seen: Context) -> bo
 
 
 def outgrows_log(record: Record, seen: Context) -> bool:
-    """True if a sketch has grown since the read `seen`, and its log no longer tells by what."""
+    """True if a sketch has grown since the read that returned `seen`, and its log no longer shows by what."""
     marks = sorted([mark for mark in seen.marks if mark.name == HYPERLOGLOG], key=_time)
-    read = {(mark.name, mark.actor, mark.run): mark for mark in marks}  # A run's total follows its earlier reset.
+    read = {(mark.name, mark.actor, mark.run): mark for mark in marks}  # The latest entry of a shard wins.
     logged = list(filter(has_log, elements_of(record.elements, HYPERLOGLOG)))
     resets = counting_marks(record.elements, 0) if logged else {}
     for element in logged:
         sketch, mark, reset = sketch_in(element), read.get(run_of(element)), resets.get(run_of(element))
         if mark is None:
             if reset is None and 0 < sketch.absorbed <= end_of_block(seen.clock.get(element.actor, 0)) < sketch.run:
-                return True  # It began after the read, and now includes a sketch that was read.
+                return True  # This sketch began after the read, and has absorbed a sketch that was read.
         elif (reset is None or reset.counter < mark.counter) and mark.time < sketch.logged_after:
             return True
     return False
@@ -373,14 +378,14 @@ def _name_of(mark: Mark, reset: bool) -> bytes:
 
 def _keep(kept: dict[bytes, Element], element: Element, mark: Mark, values: Elements, writer: Actor) -> None:
     if mark.actor == writer and _last_time(mark, values) < 0:
-        return  # The writer's own run has ended, so no later total of it can turn up.
+        return  # The writer's own shard has ended, so no later total of it can arrive.
     rival = kept[element.name].value if element.name in kept else None
     if not isinstance(rival, Mark) or rival.counter < mark.counter:
         kept[element.name] = element
 
 
 def _last_time(mark: Mark, values: Elements) -> int:
-    """The time of the last increment of the run; -1: the run is not among `values`."""
+    """The HLC time of the last increment in the shard that `mark` refers to, or -1 if it is not among `values`."""
     for element in elements_of(values, mark.name):
         if is_run(element) and run_of(element) == (mark.name, mark.actor, mark.run):
             return element.time
@@ -392,7 +397,7 @@ def _size_of(element: Element) -> int:
 
 
 def _age_order(element: Element) -> tuple[int, int]:
-    """Of the marks of one reset, those of the most recent increments are the latest."""
+    """Sort observed resets by the time of their write, then by the time of the last increment that they saw."""
     return (element.time, element.value.time if isinstance(element.value, Mark) else 0)
 
 
@@ -401,7 +406,7 @@ def _fit(marks: list[Element]) -> bool:
 
 
 def _spare(marks: list[Element], values: Elements, before: int) -> list[Element]:
-    """The marks from `before` an HLC time whose runs are not among `values`, the oldest first."""
+    """The observed resets from before the HLC time `before` whose shards are not among `values`, oldest first."""
     old = [element for element in marks if element.time < before]
     spare = [element for element in old if isinstance(element.value, Mark) and _last_time(element.value, values) < 0]
     return sorted(spare, key=_age_order)
@@ -413,7 +418,7 @@ def _without(marks: list[Element], dropped: list[Element]) -> list[Element]:
 
 
 def _is_superseded(element: Element, by_name: dict[bytes, Element]) -> bool:
-    """True for a checkpoint whose run has a reset that has seen as much."""
+    """True for a checkpoint whose shard also has a reset that saw at least as much."""
     mark = element.value
     if not isinstance(mark, Mark) or mark.reset:
         return False
@@ -424,7 +429,7 @@ def _is_superseded(element: Element, by_name: dict[bytes, Element]) -> bool:
 def _with_room(
     by_name: dict[bytes, Element], marks: list[Element], values: Elements, time: int, in_touch_ms: int | None
 ) -> list[Element]:
-    """`marks`, without those that have to go for the others to fit, as far as any can."""
+    """Drop expendable observed resets, oldest first, until the others fit or none is expendable."""
     marks = [element for element in marks if not _is_superseded(element, by_name)]
     excess_bytes = sum(map(_size_of, marks)) - ELEMENTS_BYTES_MAX
     dropped: list[Element] = []

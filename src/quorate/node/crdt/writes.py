@@ -1,6 +1,6 @@
-"""What typed commands do to the values of a key, and what they reply.
+"""Applies changes to the elements of a key, and computes their outcomes.
 
-Writes of one key that wait for each other are applied one after the other, and become one event (`element_events`).
+The requests that were queued for one key are applied in order, and become one event (`node.crdt.events`).
 """
 
 from __future__ import annotations
@@ -78,9 +78,9 @@ from quorate.node.expiry.key_epochs import holds_values, is_replaced_after
 
 _name: Final = attrgetter("name")
 _ELEMENT_BYTES: Final = 40
-"""What an element takes beside its name, and beside a value of more than a few bytes."""
+"""The approximate size of an element without its name, and without a value of more than a few bytes."""
 _FLOAT_INTEGERS_END: Final = 1 << 53
-"""A float holds every integer below this."""
+"""A float represents every integer below this exactly."""
 _NO_INTEGER: Final = {
     read.COUNTER: "value is not an integer or out of range",
     read.HASH: "hash value is not an integer",
@@ -89,7 +89,7 @@ _NO_FLOAT: Final = {read.COUNTER: "value is not a valid float", read.HASH: "hash
 
 
 def _added(score: float, amount: float) -> float:
-    """Raises `CallerError` if the scores are infinities that cancel each other out."""
+    """Add `amount` to a score. Raises `CallerError` if they are infinities that cancel each other."""
     new = score + amount
     if isnan(new):
         raise CallerError("resulting score is not a number (NaN)")
@@ -97,7 +97,7 @@ def _added(score: float, amount: float) -> float:
 
 
 def _stored_sum(sum_: int | Decimal, amount: int | float) -> int | float:
-    """A partial sum to which `amount` was added, as an element holds it. Raises `CallerError` if it cannot."""
+    """Convert a shard's total, after adding `amount`, to the type that is stored. Raises `CallerError` on overflow."""
     refuse_overflow(sum_)
     if isinstance(sum_, int):
         return sum_
@@ -110,12 +110,12 @@ def _stored_sum(sum_: int | Decimal, amount: int | float) -> int | float:
 
 
 def _size_of(name: bytes, value: StoredValue) -> int:
-    """What an element takes in bytes, about."""
+    """The approximate size of an element in bytes."""
     return len(name) + _ELEMENT_BYTES + (len(value) if isinstance(value, bytes) else 0)
 
 
 class ElementWrite:
-    """Applies changes to `record`; `result` is what comes of it."""
+    """Applies the changes of one or more requests to `record`. `result` returns the new record."""
 
     def __init__(
         self,
@@ -127,9 +127,11 @@ class ElementWrite:
         size_bytes: int = -1,
         beside: tuple[int, int] | None = None,
     ) -> None:
-        """`time`: an HLC time later than everything in `record`. `size_bytes`: of the encoded record; -1: not known.
+        """`time` is an HLC time after everything in `record`. `size_bytes` is the record's encoded size, or -1 if
+        unknown.
 
-        `beside`: the members and bytes that are in pages, if `record` is an excerpt. None: it cannot be paged.
+        If `record` is a partial record, `beside` counts the members and bytes that remain in pages. None means that the
+        key cannot be paged.
         """
         self._beside = beside or (0, 0)
         self._limits = (ELEMENTS_MAX, ELEMENTS_BYTES_MAX) if beside is None else (MEMBERS_PAGED_MAX, BYTES_PAGED_MAX)
@@ -142,19 +144,20 @@ class ElementWrite:
         self._siblings = event.found.siblings
         self._elements = event.found.elements
         self._written: dict[bytes, list[Element]] = {}
-        """The elements that were changed, as they are now."""
+        """The current versions of each element that this write has changed."""
         self._resets: list[bytes] = []
         self.changed = False
-        """Is there anything to store?"""
+        """True if there is a new record to store."""
         self.rehearsed: list[Outcome] | CallerError | None = None
-        """The result of `apply`, if it was worked out before (`node.pages.long_writes`)."""
+        """The result of `apply`, if an incremental write has computed it beforehand (`node.pages.long_writes`)."""
         self._shown: bytes | None = None
-        """The type that readers see; None: to be found out."""
+        """The type that readers see, or None if it must be computed again."""
         self._revealed: bytes | None = None
         self._growth = (0, 0)
-        """What the changes of one request add at most: elements and bytes."""
+        """The most elements and bytes that the current request adds."""
         self._room = (0, 0)
-        """What may be added before all elements are counted again: counting takes longer than a change."""
+        """The elements and bytes that may be added before the collection is measured again, which is slower than a
+        change."""
         if size_bytes >= 0:
             count = len(self._elements)
             size_bytes += _ELEMENT_BYTES * count + self._beside[1]
@@ -165,14 +168,14 @@ class ElementWrite:
         return (self._actor, self._counter)
 
     def apply(self, changes: tuple[Change, ...]) -> list[Outcome]:
-        """Make these changes, all or none of them. Raises `CallerError`, `WrongType`."""
+        """Apply the changes of one request, all or none. Raises `CallerError` or `WrongType`."""
         event, rehearsed = self.event, self.rehearsed
         if rehearsed is not None:
             if isinstance(rehearsed, CallerError):
                 raise rehearsed
             return rehearsed
         if CLAIM_SOURCE <= changes[0].action <= RELEASE:
-            return [1]  # It has only waited for earlier writes.
+            return [1]  # A request for a move lock is queued only to wait for earlier writes.
         if changes[0].action != CLEAR and not (changes[0].action == REMOVE_SEEN and changes[0].name == read.COUNTER):
             self._refuse_other_type(read.COUNTER if changes[0].action == EXCHANGE else changes[0].name[:1])
         if changes[-1].action == KEEP_EXPIRY:
@@ -192,7 +195,8 @@ class ElementWrite:
         return outcomes
 
     def _apply_keeping_lifetime(self, changes: tuple[Change, ...]) -> list[Outcome]:
-        """They write a string. A patch or a condition can be refused, but before anything has changed."""
+        """Apply changes that write a string, and keep the key's TTL. No rollback is needed: a patch or a guard is
+        refused before it changes anything."""
         event, kept, edited = self.event, self._lifetime_to_keep(), [] if self._string() else self._siblings
         outcomes: list[Outcome] = [self._patch(one) if one.action == PATCH else self._apply(one) for one in changes]
         event.kept, event.expiry_ms, event.own = kept, max(0, kept.expiry_ms), kept.expiry_ms >= 0
@@ -201,7 +205,7 @@ class ElementWrite:
         return outcomes
 
     def _lifetime_to_keep(self) -> KeptExpiry:
-        """That of the record, as the earlier requests of this event have left it."""
+        """The key's TTL after the earlier requests of this event."""
         event = self.event
         if not self.changed:
             return lifetime_to_keep(self._record, event.now_ms)
@@ -242,7 +246,8 @@ class ElementWrite:
         ]
 
     def reveal(self, kind: bytes) -> bool:
-        """Accept changes to the elements of this type although a concurrent type hides them. False: none are hidden."""
+        """Accept changes to elements of the type `kind` although a concurrent type hides them. Returns whether any are
+        hidden."""
         elements = self._now()
         is_hidden = (
             bool(kind and read.elements_of_type(elements, kind)) and read.shown_type(self._siblings, elements) != kind
@@ -260,7 +265,7 @@ class ElementWrite:
             raise WrongType(read.wrong_type(self._shown, kind))
 
     def _now(self) -> Elements:
-        """All elements as they are by now."""
+        """All elements, including the changes so far."""
         if not self._written:
             return self._elements
         elements: list[Element] = []
@@ -281,16 +286,16 @@ class ElementWrite:
         return list(read.elements_of(self._elements, name)) if found is None else found
 
     def _counted(self, elements: list[Element]) -> Elements:
-        """`elements` of one name, without the increments that were reset."""
+        """The versions of one element, without the increments that were reset."""
         return without_marked(tuple(elements), self.event.marks)
 
     def _value(self, elements: list[Element]) -> ElementValue:
-        """What the elements of one name hold; None if there are none."""
+        """The value that readers see in the versions of one element, or None if there are none."""
         counted = self._counted(elements)
         return read.value_of(counted) if counted else None
 
     def _reset(self, name: bytes, elements: list[Element]) -> None:
-        """Replace everything that has this name."""
+        """Replace all versions of the element `name` with `elements`."""
         self._written[name] = elements
         self._resets.append(name)
         self.changed = True
@@ -324,7 +329,7 @@ class ElementWrite:
         return self._write(change, elements)
 
     def _write(self, change: Change, elements: list[Element]) -> Outcome:
-        """Apply a change that leaves a value among `elements`."""
+        """Apply a change that stores a value. `elements` are the current versions of its element."""
         name, action = change.name, change.action
         added = not elements or action not in (ASSIGN, RESCORE)
         if not self._written and self.event.found.expired:
@@ -367,8 +372,8 @@ class ElementWrite:
         return self._keeps_expired() and bool(read.elements_of(self.event.found.expired, name))
 
     def _take(self, name: bytes) -> None:
-        """Remove what lives under this name, for a client. Expired values stay: no client has got them, and the other
-        side of a partition may have prolonged them."""
+        """Remove the live value of `name`, which a client receives. Expired values stay: no client has received them,
+        and the other side of a partition may have extended their TTL."""
         event, elements = self.event, self._at(name)
         event.seen_marks += marks_for([element for element in elements if element.actor != self._actor])
         event.remove_copies(elements)
@@ -402,13 +407,13 @@ class ElementWrite:
         since = self.event.since
         if not self._shown or since > time or is_replaced_after(self._record, time):
             raise CallerError(NOT_CONTINUED)
-        return CONTINUED if since else None  # A transaction's copies and old records have no generations.
+        return CONTINUED if since else None  # A transaction's copies and old records have no epochs.
 
     def _meets(self, change: Change, elements: list[Element]) -> bool:
         conditions = change.conditions
         if conditions == IF_UNCHANGED:
             self._refuse_unread(change, elements)
-            return False  # Nothing is removed.
+            return False  # The guard is a `REMOVE`, which must not be applied.
         if conditions & IF_KEY_PRESENT:
             return bool(self._siblings) or read.has_names(self._now())
         if (conditions & IF_ABSENT and elements) or (conditions & IF_PRESENT and not elements):
@@ -434,7 +439,7 @@ class ElementWrite:
             raise WrongType("the value has changed since it was read")
 
     def _add(self, name: bytes, elements: list[Element], amount: ElementValue) -> Outcome:
-        """Add to this actor's own sum in the element."""
+        """Add `amount` to this actor's counter shard of the element."""
         if name[:1] == read.SORTED_SET:
             return self._add_to_score(name, elements, read.score_in(amount))
         assert isinstance(amount, (int, float))
@@ -451,7 +456,8 @@ class ElementWrite:
         return number if isinstance(number, int) and isinstance(amount, int) else text_of(number)
 
     def _add_to_score(self, name: bytes, elements: list[Element], amount: float) -> bytes:
-        """The same in a sorted set. What is infinite stays so, whatever is added, so it is assigned."""
+        """Add `amount` to a member's score. An infinite result is assigned instead, since no increment can change
+        it."""
         before = self._value(elements) or 0.0
         assert isinstance(before, float)
         score = _added(before, amount)
@@ -461,28 +467,30 @@ class ElementWrite:
             self._reset(name, [self.event.element(name, read.score_of(score))])
         else:
             self._write_sum(name, elements, own, added)
-            if self._linear and self._value(self._written[name]) != score:  # The partial sum has rounded otherwise.
+            if self._linear and self._value(self._written[name]) != score:  # Adding the shards has rounded differently.
                 self._reset(name, [self.event.element(name, read.score_of(score))])
-                self._write_sum(name, self._written[name], None, 0)  # It shows that the score includes increments.
+                # An empty shard shows that the score includes increments.
+                self._write_sum(name, self._written[name], None, 0)
         self.changed = True
-        after = self._value(self._written[name])  # The last digit may be another one than that of `score`.
+        after = self._value(self._written[name])  # This may differ from `score` in the last digit.
         assert isinstance(after, float)
         return read.score_of(after)
 
     def _write_sum(self, name: bytes, elements: list[Element], own: Element | None, amount: int | float) -> None:
-        """Continue the run `own`, or begin one."""
+        """Store the new total `amount` in the shard `own`, or begin a shard if that is None."""
         event = self.event
         others = [element for element in elements if element is not own]
         counter = self._counter
         if any(element.actor == self._actor and element.counter == counter for element in others):
             counter = self._last_counter = (
                 counter + 1
-            )  # This event has assigned the element, which took its first number.
+            )  # This event has used its first counter to assign the element.
         value = Sum(self._counter if own is None else run_of(own)[2], amount) if event.merges else amount
         self._written[name] = [*others, Element(name, self._actor, counter, event.time, value)]
 
     def _own_sum(self, elements: list[Element]) -> Element | None:
-        """The run that this actor continues. One that was reset in part stays as it is, and so does a register's."""
+        """The shard that this actor adds to, if any. A shard that was partly reset, or written as a register, is never
+        continued."""
         marks, merges = self.event.marks, self.event.merges
         for element in elements:
             value = element.value
@@ -495,11 +503,12 @@ class ElementWrite:
         return None
 
     def _assigned_now(self, elements: list[Element]) -> bool:
-        """Has this very event replaced all that was there?"""
+        """True if this event has replaced all versions of the element."""
         return len(elements) == 1 and elements[0].dot == self.dot
 
     def _sum(self, name: bytes, elements: list[Element], amount: int | float) -> int | Decimal:
-        """What a hash's field or a string is after `amount` was added to it."""
+        """The number in a string or a hash's field after adding `amount`. Raises `CallerError` if it holds no
+        number."""
         kind = name[:1]
         value: ElementValue
         if kind == read.COUNTER:
@@ -531,7 +540,7 @@ class ElementWrite:
             self.changed |= event.expiry_after_write() != event.expiry_ms
             return 0
         self._last_counter = max(self._last_counter, after[-1].counter)
-        # Elements that stay keep their stored form, without the effect of marks.
+        # The remaining elements keep their stored form, with no resets subtracted.
         staying = [element.dot for element in after[:-1]]
         self._written[name] = [*[one for one in elements if one.actor != self._actor or one.dot in staying], after[-1]]
         self.changed = True
@@ -545,12 +554,12 @@ class ElementWrite:
         self._shown = None
         self.event.cleared, self.event.may_spare, self.event.kept = True, False, NOTHING_KEPT
         self.event.begin_key_epoch()
-        # What has expired goes too: a longer lifetime from elsewhere must not bring back what was deleted.
+        # Expired values go too, or an extension of their TTL on another node would bring back deleted data.
         self.changed |= had or holds_values(self._record)
         return int(had)
 
     def _clear_for_edit(self, new_bytes: int) -> None:
-        """As `_clear`, but expired strings stay if they may have been prolonged elsewhere. Raises `CallerError`."""
+        """Like `_clear`, but keep expired strings whose TTL another node may have extended. Raises `CallerError`."""
         event, may_spare = self.event, self.event.may_spare
         event.spare_strings(new_bytes)
         self._clear()
@@ -563,7 +572,7 @@ class ElementWrite:
             self._clear_taken()
             return strings[-1].value if strings else None
         assert isinstance(change.value, bytes)
-        self.event.note_edit_of([])  # It may have read a delete.
+        self.event.note_edit_of([])  # The command may have read a tombstone.
         spares = self._has_expired(read.COUNTER) or (bool(change.name) and self._keeps_expired())
         if spares and len(self._now()) == len(self._at(read.COUNTER)):
             self._take(read.COUNTER)
@@ -578,11 +587,12 @@ class ElementWrite:
         return strings[-1].value if strings else None
 
     def _since_for(self, value: bytes) -> int:
-        """When the generation begins of a string that replaces what the command has read. Text hides increments."""
+        """The start of the epoch for a string that replaces what the command read. Text begins a new epoch, because it
+        hides increments anyway."""
         return self.event.time if number_of(value) is None else self.event.since_after_drain()
 
     def _clear_taken(self) -> None:
-        """Remove the string or counter that a client takes."""
+        """Remove the string or counter that GETDEL returns."""
         event, sums = self.event, self._at(read.COUNTER)
         if not event.merges or event.cleared or len(self._now()) > len(sums):
             self._clear()
@@ -618,18 +628,19 @@ class ElementWrite:
         self.changed = True
         is_empty = name == read.COUNTER and not self._siblings and not read.has_names(self._now())
         if is_empty and not (event.merges and (event.found.expired or event.expired_strings())):
-            self._clear()  # As in `_clear_taken`.
+            self._clear()  # No expired value has to stay, so the key is deleted.
         return 1
 
     def _note_taken(self, puts: tuple[int, ...]) -> None:
-        """Another write has replaced their values, but a second round could still bring those back."""
+        """Record that these puts were taken. Another write has replaced their values, but a second round could restore
+        them."""
         event = self.event
-        if event.found.lives or not holds_values(self._record):  # An expired value may have been prolonged elsewhere.
+        if event.found.lives or not holds_values(self._record):  # An expired value may yet be extended.
             event.taken += puts
             self.changed |= bool(puts) and event.names_taken()
 
     def _marks_of_continued(self, name: bytes, elements: list[Element], context: Context) -> list[Mark]:
-        """Marks for the runs among `elements` that have grown since they were read."""
+        """Observed resets for the shards among `elements` that have grown since `context` was read."""
         runs = [run_of(element) for element in elements if is_run(element)]
         marks = []
         for mark in context.marks:
@@ -638,7 +649,7 @@ class ElementWrite:
             if run not in runs or (earlier is not None and earlier.counter >= mark.counter):
                 continue
             amount = mark.amount
-            if earlier is not None and name != read.COUNTER:  # The reader of a collection got only the rest.
+            if earlier is not None and name != read.COUNTER:  # A collection's reader saw the total minus that reset.
                 amount = amount_of(total([amount, earlier.amount]))
             marks.append(Mark(name, mark.actor, mark.run, mark.counter, mark.time, amount, True))
         return marks
@@ -664,17 +675,17 @@ class ElementWrite:
         return int(number is not None)
 
     def _write_string(self, value: bytes, content_type: str = "", blind: bool = True) -> None:
-        """`blind`: the value is not made from the one that it replaces."""
+        """Make `value` the key's only string. It is `blind` unless it derives from the value that it replaces."""
         kind = as_blind(VALUE) if blind else VALUE
         self._siblings = [Sibling(self._actor, self._counter, self.event.time, value, content_type, kind)]
         self.changed = True
 
     def _string(self) -> Sibling | None:
-        """What this very event has written, if that is a string."""
+        """The string that this event has written, if any."""
         return self._siblings[0] if self._siblings and self._siblings[0].dot == self.dot else None
 
     def _refuse_growth(self) -> None:
-        """A write that only makes a collection smaller is always taken."""
+        """Raise `CallerError` if the request grows the collection beyond its limits. Shrinking it is always allowed."""
         added, added_bytes = self._growth
         self._room = (self._room[0] - added, self._room[1] - added_bytes)
         if not added_bytes or min(self._room[0], self._room[1]) >= 0:
@@ -694,7 +705,7 @@ class ElementWrite:
             )
 
     def result(self) -> Record:
-        """The record after the event; the very `record` if nothing has changed."""
+        """The record after the event; the original object if nothing has changed."""
         if not self.changed:
             return self._record
         return self.event.result(self._string(), self._now(), self._last_counter)
