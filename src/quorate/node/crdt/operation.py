@@ -222,7 +222,7 @@ class ElementOperation:
     def _awaits_puts(self, record: Record | None) -> bool:
         """True if `record` may show a put between its rounds. The operation starts again when that put has ended."""
         coordinator, key = self._coordinator, self._key
-        raced = coordinator.storage.records.arrivals.raced
+        raced = coordinator.storage.arrivals.raced
         if key not in raced or record is None:
             return False
         if self._held or self._turn is not None or self._put_waits == OPEN_PUT_WAITS_MAX:
@@ -429,9 +429,9 @@ class ElementOperation:
         """Have W nodes store `record`. `replaced`: the digest of what this node holds."""
         coordinator, key = self._coordinator, self._key
         body = encode_record(record)
-        coordinator.storage.records.decoded.remember(key, body, record)
+        coordinator.storage.decoded.remember(key, body, record)
         if placement.coordinates:
-            coordinator.storage.records.note_endings(key, record)
+            coordinator.storage.note_endings(key, record)
         home = 0 if placement.coordinates else plan.replicas_without_fallback.pop(0)
         needed = self._majority(placement)
         operation = PutOperation(

@@ -482,9 +482,7 @@ class ElementWrite:
         others = [element for element in elements if element is not own]
         counter = self._counter
         if any(element.actor == self._actor and element.counter == counter for element in others):
-            counter = self._last_counter = (
-                counter + 1
-            )  # This event has used its first counter to assign the element.
+            counter = self._last_counter = counter + 1  # This event has used its first counter to assign the element.
         value = Sum(self._counter if own is None else run_of(own)[2], amount) if event.merges else amount
         self._written[name] = [*others, Element(name, self._actor, counter, event.time, value)]
 
