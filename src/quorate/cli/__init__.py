@@ -1,1 +1,4 @@
-"""The `quorate` command line."""
+"""The `quorate` command line. Start with `main`, which lists all commands and imports each on demand.
+
+A command exits with 0 only if it has done all that it was asked. Results go to stdout, and messages to stderr.
+"""

@@ -1,4 +1,4 @@
-"""Detects that the directory of an open store was deleted, unmounted, replaced or made read-only.
+"""Detects that the directory or files of an open store were deleted, unmounted, truncated or made read-only.
 
 RocksDB would not notice: it would keep writing to its open files, and the node would acknowledge writes that no later
 start can find. So the check compares the directory's device and inode with those at the time of opening. inotify would
@@ -56,9 +56,6 @@ class Presence:
 def _place(path: Path) -> tuple[int, int]:
     found = path.stat()
     return found.st_dev, found.st_ino
-
-
-# Finds files of an open database that were deleted or cut off. RocksDB would notice only at its next start.
 
 
 def broken_files(database: Path, tables: Mapping[str, int]) -> list[str]:

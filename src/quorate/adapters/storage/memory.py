@@ -104,16 +104,14 @@ class MemoryEngine:
         raise StorageError("the memory engine is closed; open a new one")
 
 
-# An ordered set of byte strings for the memory engine, kept as a list of short sorted blocks.
-#
-# An insertion moves only one block, where a flat list would move half of all keys. No block is empty, the blocks are in
-# order, and `_firsts[i] == _blocks[i][0]`.
-
 _BLOCK_KEYS_MAX = 1024
 
 
 class OrderedKeys:
-    """A set of `bytes` in lexicographic order. `add` and `remove` trust the caller to know whether a key is present."""
+    """An ordered set of `bytes`, kept as a list of short sorted blocks, so that an insertion moves only one block.
+
+    No block is empty, and `_firsts[i] == _blocks[i][0]`. The caller must know whether a key is present.
+    """
 
     __slots__ = ("_blocks", "_firsts")
 

@@ -80,13 +80,11 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
             self._iterator = None
 
 
-# A point-in-time view of a RocksDB column family, implemented with one iterator that seeks for each scan.
-#
-# RocksDB's snapshots are not used, because the iterators that `rocksdict` makes from them show later writes.
-
-
 class RocksDbPin:
-    """Implements the `Pin` port. It holds the only reference to its iterator, which keeps the database open."""
+    """Implements the `Pin` port, a point-in-time view, with one iterator that seeks for each scan.
+
+    RocksDB's snapshots are not used, because the iterators that `rocksdict` makes from them show later writes.
+    """
 
     def __init__(self, family: Rdict, failed: Callable[[Exception], StorageError]) -> None:
         self._iterator: RdictIter | None = family.iter()

@@ -1,1 +1,1 @@
-"""Commands for users and the cluster secret."""
+"""Commands for users (`user`) and the cluster secret (`secret`). Start with `user`."""

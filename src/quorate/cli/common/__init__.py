@@ -1,1 +1,1 @@
-"""Options, prompts and retries that many commands share."""
+"""Options, prompts and retries that many commands share. Start with `options`."""

@@ -1,1 +1,1 @@
-"""How commands connect to nodes."""
+"""How commands connect to nodes. Start with `link`; long jobs use `bulk_client` instead."""

@@ -1,1 +1,1 @@
-"""Commands for single keys and for buckets."""
+"""Commands for single keys, buckets, indexes and change feeds. Start with `values`."""

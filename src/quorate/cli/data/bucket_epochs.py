@@ -25,7 +25,7 @@ def delete_command(bucket: str, force: bool, yes: bool, node: str, password: str
     """Delete all keys of BUCKET.
 
     This takes the same time for any size, needs a majority of the members, and cannot be rolled back. The bucket keeps
-    its properties. Nodes free the disk space in the background.
+    its properties. Nodes free the disk space in the background. An empty bucket gives a warning, and exit code 0.
     """
     name = bucket_bytes(bucket)
     _confirm(f"Delete all keys of bucket '{bucket}'?", name, node, password, yes, as_json)

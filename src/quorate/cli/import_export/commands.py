@@ -76,7 +76,7 @@ patience_option = click.option(
 @layout_options
 @click.option(
     "--bucket-ttl/--no-bucket-ttl", default=None,
-    help="Give exported values without a lifetime the bucket's ttl.  [default: only if the export has no lifetimes, "
+    help="Give exported values without an expiry the bucket's ttl.  [default: only if the export has no expiries, "
     "like those of the first release]",
 )  # fmt: skip
 @concurrency_option
@@ -97,7 +97,7 @@ patience_option = click.option(
 def import_command(bucket: str, file: Path | None, as_json: bool, **options: Any) -> int:
     """Load FILE into BUCKET, or copy the running Redis or Redis Cluster at URL.
 
-    FILE was written by `quorate export`: all keys get back their values, siblings, content types and lifetimes. With
+    FILE was written by `quorate export`: all keys get back their values, siblings, content types and TTLs. With
     --key, it contains JSON or CSV of another program, and each row becomes a JSON value. FILE may be compressed, or -
     for standard input. It may also be the folder or manifest of a whole DynamoDB export.
 

@@ -11,7 +11,7 @@ contains line breaks has both: `value` without them for other programs, and `val
 A very large collection takes several lines, each with some of its members. All but the first have the field
 `members_before`, and add to the key.
 
-A value without `expires` never expires. Exports of format 1 had the same fields but no lifetimes, and their values get
+A value without `expires` never expires. Exports of format 1 had the same fields but no expiries, and their values get
 the bucket's `ttl`. Quorate 0.1 refuses unknown fields, so the marker of format 2 is a space at the end of each line.
 Its own exports have no marker, and `shows_expiries` recognises them by what format 1 could not contain. A later format
 has to name itself in the field `export_format` of its first line.

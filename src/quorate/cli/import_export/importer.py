@@ -332,14 +332,11 @@ def operation_id(run: str, line: int, index: int = 0) -> int:
     return 10**18 + int.from_bytes(digest, "big") % (8 * 10**18)
 
 
-# Computes the expiry times that an import gives to the values of one key.
-#
-# A value that followed its bucket's `ttl` gets the new bucket's `ttl`, unless it has expired. Expiry is judged at the
-# time when the batch was first sent, so a resumed import completes the keys that it has begun.
-
-
 def renewed(values: list[Value], ttl_ms: int, sent_ms: int, now_ms: int) -> list[Value]:
-    """Return `values`, oldest first, with their new expiry times. `sent_ms` is when their batch was first sent."""
+    """Return `values`, oldest first, with the new bucket's `ttl` in place of the old one's, unless they have expired.
+
+    Expiry is judged at `sent_ms`, when their batch was first sent, so a resumed import completes the keys it has begun.
+    """
     # If an uninterrupted import's values would have expired by now, nothing is left to complete.
     judged_ms = sent_ms if now_ms < sent_ms + ttl_ms else now_ms
     expiries = [None if one.by_bucket and _end(one.expires_ms) > judged_ms else one.expires_ms for one in values]

@@ -1,1 +1,1 @@
-"""Commands that show the state of a cluster."""
+"""Commands that show the state of a cluster, and change nothing. Start with `status`."""

@@ -1,1 +1,4 @@
-"""Commands that change the members or the feature level, and show the progress of a change."""
+"""Commands that change the members or the feature level. Start with `changes`.
+
+The nodes carry out each change, so interrupting a command only ends its display of the progress.
+"""

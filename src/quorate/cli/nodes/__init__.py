@@ -1,1 +1,1 @@
-"""Commands that run nodes: up, start and doctor."""
+"""Commands that run nodes. Start with `start`; `up` and hosts with several workers use `supervisor`."""

@@ -1,1 +1,1 @@
-"""How commands format what they print."""
+"""How commands format what they print. Start with `tables`. Control characters never reach a terminal."""

@@ -1,1 +1,1 @@
-"""Commands that back up, restore, repair and copy a cluster."""
+"""Commands that back up, restore, repair and copy a cluster. Start with `backup`, then `restore`."""

@@ -1,4 +1,4 @@
-"""Applies the bucket properties of a backup to the target cluster.
+"""Applies the bucket properties, indexes and users of a backup to the target cluster.
 
 - A bucket whose properties were set in the target cluster keeps them, and so do the defaults of a cluster with data.
   The command reports the differences.
@@ -165,9 +165,6 @@ def _texts(values: Mapping[str, Any], names: tuple[str, ...] = _QUORUM + _OTHERS
     return property_texts({name: values[name] for name in names})
 
 
-# Adds the users of a backup to the cluster. Users that the cluster already has stay as they are.
-
-
 def restore_users(users: Users, link: Link) -> list[str]:
     """Add those of `users` that the cluster lacks, and return their names."""
     present = link.document("KV.USERS")
@@ -185,9 +182,6 @@ def restore_users(users: Users, link: Link) -> list[str]:
 
 def _unusable_password() -> PasswordHash:
     return PasswordHash("sha256", secrets.token_bytes(SALT_BYTES), secrets.token_bytes(DIGEST_BYTES))
-
-
-# Creates the indexes and change feeds of a backup in the target cluster, which then builds them.
 
 
 def restore_indexes(table: IndexTable, source: bytes, target: bytes, node: str, password: str | None) -> None:

@@ -104,8 +104,3 @@ class Handshake(msgspec.Struct, frozen=True):
 
 def _not_sent(message: str) -> AttemptFailure:
     return AttemptFailure(FailureKind.NOT_SENT, message)
-
-
-# A password, with its user's name if that is not `default`.
-#
-# It is passed on like a plain password, because only the first command of a connection needs the name.

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.base.errors import CallerError, Overloaded, PeerError, Unavailable
+from quorate.base.errors import CallerError, Overloaded, PeerError, QuorateError, Unavailable
 from quorate.base.limits import RECONNECT_DELAY_MIN_MS, REPLICAS_MAX, RING_POLL_INTERVAL_MS
 from quorate.client.policy.routing import NodeT, Router
 from quorate.client.wire.commands import buckets_command, ring_command, ring_of_reply
@@ -65,10 +65,7 @@ def learn_ring(
     retry. Otherwise it raises `CallerError` if one refuses the password or none is a Quorate node, or else
     `Unavailable`. These last two list each node with its reason.
     """
-    reasons: list[str] = []
-    may_pass = False
-    denial = overload = None
-    denials = 0
+    failures: list[tuple[str, AttemptFailure]] = []
     for node in _sources(router, seeds, to_close):
         stranger = node in to_close
         known = router.ring.version if router.ring is not None and not stranger else None
@@ -78,19 +75,13 @@ def learn_ring(
             to_close += router.use_gateway(node if node is router.gateway else None)
             return
         if reply is None or not command.accepts(reply):
-            failure = failure_of(command, reply)
-            may_pass = may_pass or failure.kind not in (FailureKind.REFUSED, FailureKind.MALFORMED)
-            if failure.kind is FailureKind.DENIED:
-                denial, denials = failure, denials + 1
-            overload = failure if failure.kind is FailureKind.OVERLOADED else overload
-            reasons.append(f"{node.address}: {_in_words(failure)}")
+            failures.append((node.address, failure_of(command, reply)))
             continue
         try:
             ring, default_n, defaults = ring_of_reply(reply)
             departed = router.install(ring, node, default_n, defaults)
         except (PeerError, CallerError) as error:
-            may_pass = True
-            reasons.append(f"{node.address}: {error}")
+            failures.append((node.address, AttemptFailure(FailureKind.UNAVAILABLE, str(error))))
             continue
         to_close[:] = departed + [other for other in to_close if other is not node]
         outside = (stranger or node is router.gateway) and node not in router.nodes.values()
@@ -99,12 +90,19 @@ def learn_ring(
         if buckets_command().accepts(answer):
             router.set_buckets(replicas_of_buckets(answer), placement_of_buckets(answer) if ring.further else None)
         return
-    if denial is not None and denials == len(reasons):
-        raise CallerError(denial.message)
-    if overload is not None:
-        raise Overloaded(f"{overload.message}; ask again in {overload.retry_after_ms} ms", overload.retry_after_ms)
-    kind = Unavailable if may_pass and denial is None else CallerError
-    raise kind(f"no node told the ring: {'; '.join(reasons)}")
+    raise _no_ring(failures)
+
+
+def _no_ring(failures: list[tuple[str, AttemptFailure]]) -> QuorateError:
+    """Return the error for a client that got no ring. `failures` has each node's address and failure."""
+    latest = {failure.kind: failure for _, failure in failures}
+    if latest.keys() == {FailureKind.DENIED}:
+        return CallerError(latest[FailureKind.DENIED].message)
+    if overload := latest.get(FailureKind.OVERLOADED):
+        return Overloaded(f"{overload.message}; ask again in {overload.retry_after_ms} ms", overload.retry_after_ms)
+    may_pass = FailureKind.DENIED not in latest and latest.keys() - {FailureKind.REFUSED, FailureKind.MALFORMED}
+    reasons = "; ".join(f"{address}: {_in_words(failure)}" for address, failure in failures)
+    return (Unavailable if may_pass else CallerError)(f"no node told the ring: {reasons}")
 
 
 def _sources(router: Router[NodeT], seeds: Sequence[str], to_close: list[NodeT]) -> list[NodeT]:

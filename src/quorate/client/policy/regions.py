@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from math import inf
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import Final, Generic, Protocol, TypeVar
 
 from msgspec.structs import replace
 
@@ -24,10 +24,18 @@ from quorate.client.wire.ring_reply import Placement
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.regions import TOGETHER, bits_of
 
-if TYPE_CHECKING:
-    from quorate.client.policy.routing import Node
 
-NodeT = TypeVar("NodeT", bound="Node")
+class Measured(Protocol):
+    """The part of `routing.Node` that deals with distances."""
+
+    measured: bool
+    distance_ms: float
+    abroad: int
+
+    def presume(self, distance_ms: float) -> None: ...
+
+
+NodeT = TypeVar("NodeT", bound=Measured)
 _MEASURED_PER_REGION: Final = 2
 _MUCH_NEARER: Final = 0.5
 _NEARER_MS: Final = 2
@@ -44,7 +52,7 @@ class Regions(Generic[NodeT]):
 
     def __init__(self, wanted: str | None = None) -> None:
         self.wanted = wanted
-        """True if the program chose the region."""
+        """The region that the program has chosen, or None to use the nearest."""
         self.own = wanted or ""
         self.nodes: Mapping[str, Sequence[NodeT]] = {"": ()}
         """The nodes of each region, by the region's name."""

@@ -1,1 +1,1 @@
-"""The checks of `quorate doctor`."""
+"""The checks of `quorate doctor`, which change nothing on the host. Start with `doctor`."""

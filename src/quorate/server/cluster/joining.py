@@ -163,6 +163,16 @@ async def _clusters_at(
     return {address: answer for address, answer in zip(asked, answers, strict=True) if isinstance(answer, tuple)}
 
 
+def _required_secret(secret: str) -> str:
+    if not secret:
+        raise StartupError(
+            "the nodes of a cluster need a common secret. Set QUORATE_SECRET in the environment, or `secret` in the "
+            "file of --config. To join a running cluster, you can also name a member's cluster.json with --cluster"
+        )
+    decode_secret(secret)
+    return secret
+
+
 def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> Application:
     """Determine the candidate's identity, and check that it could serve. Writes nothing; raises `StartupError`."""
     given = given_cluster(configuration)
@@ -173,13 +183,7 @@ def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> Appli
             f"--peers names only this node, {configuration.peers[0]}. Name all nodes of the cluster. To start a "
             "cluster of one node, use --new-cluster instead"
         )
-    secret = configuration.secret or (given.secret if given is not None else "")
-    if not secret:
-        raise StartupError(
-            "the nodes of a cluster need a common secret. Set QUORATE_SECRET in the environment, or `secret` in the "
-            "file of --config. To join a running cluster, you can also name a member's cluster.json with --cluster"
-        )
-    decode_secret(secret)
+    secret = _required_secret(configuration.secret or (given.secret if given is not None else ""))
     password = configuration.password or (given.password if given is not None else "")
     listen, told = addresses_of_new(configuration, password)
     for what, words in (("client", "client"), ("http", "HTTP client"), ("peer", "peer")):

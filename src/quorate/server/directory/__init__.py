@@ -1,1 +1,1 @@
-"""The data directory: its owner, files, permissions and format."""
+"""The data directory: its identity, lock, permissions and format. Start with `data_directory`."""

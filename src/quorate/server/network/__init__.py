@@ -1,1 +1,1 @@
-"""Listening ports, with their certificates and logins."""
+"""The ports for clients, with their certificates and logins. Start with `client_ports`."""

@@ -1,4 +1,4 @@
-"""Loads and reloads the certificate that a node shows to clients, and the CA for clients' certificates.
+"""Loads and reloads the certificates that a node shows to clients and to other nodes, and the CAs for theirs.
 
 Files are checked before they are used. If new files are unusable, the node logs that and keeps the previous
 certificate. Open connections always keep theirs.
@@ -225,8 +225,6 @@ class ClientTls:
             text = certificate.fault(now_s) or certificate.validity()
             log.warning("%s: the node takes over the new file without a restart", text)
 
-
-# Loads the configured certificate for connections with other nodes.
 
 log = logging.getLogger("quorate.server")
 

@@ -1,4 +1,7 @@
-"""Opens the ports for Redis and HTTP clients: with TLS if there is a certificate, else without."""
+"""Binds a node's listening sockets, and serves Redis and HTTP clients on them, with TLS if there is a certificate.
+
+Binding happens first, so that a port in use refuses a start before it has changed anything.
+"""
 
 from __future__ import annotations
 
@@ -52,8 +55,6 @@ async def open_port(
         min(backlog, TLS_HANDSHAKES_MAX),
     )
 
-
-# Binds listening sockets. This happens first, so that a port in use refuses a start before it has changed anything.
 
 BACKLOG = 1024
 

@@ -1,1 +1,1 @@
-"""The background tasks and plumbing of a node's process: logs, signals, compaction and the watch over its disk."""
+"""The background tasks of a node's process, such as logs, signals and compaction. None may block the event loop."""

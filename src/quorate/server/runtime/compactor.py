@@ -139,7 +139,7 @@ class Compactor:
         if self._stopping:
             raise StorageError("the node is stopping")
         if self._has_failed():
-            raise StorageError("the node is fenced; `quorate status` shows the reason")
+            raise StorageError("the node is read-only; `quorate status` shows the reason")
 
 
 def _begun(usage: Usage) -> dict[str, Any]:

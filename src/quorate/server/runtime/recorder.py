@@ -1,4 +1,4 @@
-"""Keeps a node's last hour in memory for the dashboard: periodic measurements, and recent log lines."""
+"""Measures the lag of the event loop, and keeps a node's last hour of figures and log lines for the dashboard."""
 
 from __future__ import annotations
 
@@ -118,8 +118,6 @@ class Recorder:
             time.process_time(),
         )
 
-
-# Measures the lag of the event loop, which delays every request of this process.
 
 INTERVAL_S = 0.1
 

@@ -1,1 +1,1 @@
-"""Settings that a node derives from its configuration and its host, and their reloading."""
+"""Settings that a node derives from its configuration and its host. Start with `own_addresses`."""

@@ -1,1 +1,1 @@
-"""`quorate import redis://…`: copy a running Redis or Redis Cluster, and compare the copy with it."""
+"""`quorate import redis://…`: copy a running Redis, and compare the copy with it. Start with `migration`."""
