@@ -25,7 +25,6 @@ from quorate.dynamo.gossip.health import Health
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.handoff import Handoff
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.get_operation import GetReply
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import (
@@ -101,6 +100,7 @@ from quorate.node.reports.repair_on_demand import Repair
 from quorate.node.reports.staleness.service import Staleness
 from quorate.node.restore.block_writes import BlockWrites
 from quorate.node.restore.restoring import Restoring
+from quorate.node.router import Router
 from quorate.node.storage import NodeStorage
 from quorate.node.store import NO_REMEDY, Admin, HistoryBounds, KeysPage, KeysRequest, MembershipChange, Remedy
 from quorate.node.tombstones.collector import TombstoneCollector
@@ -153,7 +153,7 @@ class Node:
         rings.on_message = self.on_message
         self.incarnations = Incarnations(ports, view, peers, rings, storage, bootstrap, self.on_disk_failed)
         self.replica = Replica(ports, read_only_mode, view, rings, storage, bootstrap, peers.usable)
-        self.coordinator = Coordinator(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
+        self.coordinator = Router(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
         self.introductions = Introductions(ports, view, peers, self._state, self.on_introduced)
         self.newcomers = Newcomers(ports, rings, peers.dispatch, self.introductions.begin)
         self.ring_service = RingService(

@@ -28,7 +28,7 @@ from quorate.node.leases.move_locks import first_region_ms, needs_one_coordinato
 from quorate.node.transactions.protocol import RESERVE, is_ordinary
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 
 class ForwardOperation:
@@ -59,7 +59,7 @@ class ForwardOperation:
 
     def __init__(
         self,
-        coordinator: Coordinator,
+        coordinator: Router,
         placement: Placement,
         request: GetRequest | PutRequest,
         timeout_ms: int,

@@ -49,7 +49,7 @@ from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import digest_of
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 _OK: Final = int(Status.OK)
 _ABSENT: Final = int(Status.ABSENT)
@@ -80,9 +80,7 @@ def result_of(record: Record | None, key: bytes, now_ms: int, serialised: bool) 
     return got(record, name, now_ms, not serialised)
 
 
-def without_unread(
-    coordinator: Coordinator, key: bytes, record: Record | None, result: GetResult, now_ms: int
-) -> GetResult:
+def without_unread(coordinator: Router, key: bytes, record: Record | None, result: GetResult, now_ms: int) -> GetResult:
     """`result_of` an always-writable key, with a context that spares what has expired here and may live elsewhere."""
     if record is None or not _may_hide_expired(record, result):
         return result
@@ -138,7 +136,7 @@ class GetOperation(GetTally):
 
     def __init__(
         self,
-        coordinator: Coordinator,
+        coordinator: Router,
         bucket: BucketView,
         placement: Placement,
         key: bytes,

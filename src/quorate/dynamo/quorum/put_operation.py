@@ -41,7 +41,7 @@ from quorate.node.tombstones.witnesses import Witnesses
 from quorate.storage.envelope import digest_of
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 WITHOUT_CONFLICTS: Final = "the bucket has just changed to conflicts=none"
 _CHANGED_MEANWHILE: Final = f"{WITHOUT_CONFLICTS}; read the key, and repeat the write if it is missing"
@@ -100,7 +100,7 @@ class PutOperation(PutTally):
 
     def __init__(
         self,
-        coordinator: Coordinator,
+        coordinator: Router,
         bucket: BucketView,
         placement: Placement,
         plan: PutPlan,

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 
 class RequestOutcomes:
@@ -21,7 +21,7 @@ class RequestOutcomes:
 
     __slots__ = ("_asked_late_ms", "_asked_ms", "_coordinator", "_read", "_reported", "started_ms", "weight")
 
-    def __init__(self, coordinator: Coordinator, read: bool, weight: int = -1) -> None:
+    def __init__(self, coordinator: Router, read: bool, weight: int = -1) -> None:
         """`weight`: if it is given, the request is not counted again."""
         self._coordinator = coordinator
         self._read = read

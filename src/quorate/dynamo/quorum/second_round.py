@@ -5,7 +5,7 @@ replace what it holds itself, and has it stored by the others. Two puts one afte
 leave the second, so the coordinator has to learn of what it does not hold: with W + W > N one of the W nodes that
 acknowledge the new put holds the old one. Such a node stores the new record and answers `Conflict` in place of a
 `WriteReply`: the put's event is not alone there, or has lost to a later time. When W nodes have answered, and one of
-them so, the coordinator sends the put once more, before it answers the client (`dynamo.quorum.coordinator`):
+them so, the coordinator sends the put once more, before it answers the client (`node.router`):
 
 - *The same event with a larger clock*, if it is later than all that it was told of. Who has seen it meanwhile and
   replaced it stays in the right: the event is known there.

@@ -23,13 +23,13 @@ from quorate.node.pages.conflicts import reset_of
 from quorate.node.pages.layout import roots_of
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 _TOO_LATE: Final = "the write is stored, and there was no time left to replace what was there"
 _NOT_FETCHED: Final = "the write is stored, and the collection that it replaces could not be fetched from the replicas"
 
 
-def prefetch(coordinator: Coordinator, key: bytes, member: int, message: Conflict) -> None:
+def prefetch(coordinator: Router, key: bytes, member: int, message: Conflict) -> None:
     """Begin to fetch the trees in `message`. Its sender may be a fallback, which `begin` would not ask.
 
     Raises `PeerError`.
@@ -49,7 +49,7 @@ def joined(sent: Record, reports: list[Context]) -> Context:
 
 
 def begin(
-    coordinator: Coordinator,
+    coordinator: Router,
     key: bytes,
     body: bytes,
     contested: list[Conflict],

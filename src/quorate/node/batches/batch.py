@@ -26,7 +26,7 @@ from quorate.node.batches.messages import ReadBatchReply, WriteBatchReply
 from quorate.node.messages import Message
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 _OK: Final = int(Status.OK)
 
@@ -51,7 +51,7 @@ class Batched:
         """What a reply to the batch means for this request's own operation."""
         raise NotImplementedError
 
-    def answer(self, coordinator: Coordinator, now_ms: int) -> None:
+    def answer(self, node: Router, now_ms: int) -> None:
         """Reply to the client: a quorum has confirmed the request. `now_ms` is Unix time."""
         raise NotImplementedError
 
@@ -61,11 +61,11 @@ class Batch:
 
     reply_kinds: ClassVar[tuple[type, ...]] = (ReadBatchReply, WriteBatchReply, ReadReply, WriteReply, Conflict)
 
-    def __init__(self, coordinator: Coordinator, read: bool, members: tuple[int, ...], needed: int) -> None:
+    def __init__(self, node: Router, read: bool, members: tuple[int, ...], needed: int) -> None:
         """`members`: the other replicas to ask. `needed`: the quorum, which includes this node."""
-        self.coordinator = coordinator
+        self.node = node
         self.read = read
-        self.version = coordinator.view.version
+        self.version = node.view.version
         self.needed = needed
         self.awaited = list(members)
         self.confirmed: list[int] = []
@@ -73,11 +73,11 @@ class Batch:
         self.answered = False
         self.requests: list[Batched] = []
         self.separate_count = 0
-        self.outcomes = RequestOutcomes(coordinator, read, 0)
+        self.outcomes = RequestOutcomes(node, read, 0)
         self.id = 0
 
     def add(self, request: Batched) -> None:
-        load = self.coordinator.load
+        load = self.node.load
         load.in_flight += 1
         request.weight = load.observation_weight(self.read)
         self.outcomes.weight += request.weight
@@ -85,16 +85,16 @@ class Batch:
 
     def send(self, message: Message) -> None:
         """Ask the other replicas. The batch is in the request table, and this node has done its own part."""
-        coordinator = self.coordinator
-        coordinator.ports.count("requests_batched", len(self.requests))
-        self.confirmed.append(coordinator.ports.number)
-        unreached = [member for member in self.awaited if not coordinator.ports.transport.send(member, message)]
+        node = self.node
+        node.ports.count("requests_batched", len(self.requests))
+        self.confirmed.append(node.ports.number)
+        unreached = [member for member in self.awaited if not node.ports.transport.send(member, message)]
         try:
             self._advance()
         finally:
             for member in unreached:
                 self.on_disconnected(member)
-                for operation in coordinator.peers.requests.operations(self.numbers()):
+                for operation in node.peers.requests.operations(self.numbers()):
                     operation.on_disconnected(member)
 
     def numbers(self) -> list[int]:
@@ -104,7 +104,7 @@ class Batch:
     def on_reply(self, member: int, message: Any) -> None:
         """A reply to the whole batch, or the first one to a single request. Raises `PeerError`."""
         number: int = message.id
-        dispatch = self.coordinator.peers.dispatch
+        dispatch = self.node.peers.dispatch
         if number != self.id:
             self._separate(number - self.id - 1)
             dispatch.on_reply(member, message, dispatch.reply_age_ms)
@@ -133,7 +133,7 @@ class Batch:
 
     def _pass_on(self, member: int, status: int, apart: list[int]) -> None:
         """Give the separate requests their share of a reply to the batch."""
-        dispatch = self.coordinator.peers.dispatch
+        dispatch = self.node.peers.dispatch
         for place, request in enumerate(self.requests):
             if request.is_separate and place not in apart:
                 dispatch.on_reply(member, request.as_reply(self.id + 1 + place, status), dispatch.reply_age_ms)
@@ -152,8 +152,8 @@ class Batch:
     def _answer(self, requests: list[Batched]) -> None:
         """Answer each of `requests`. An error of one reply is raised at the end."""
         self.answered = True
-        coordinator = self.coordinator
-        load, clock = coordinator.load, coordinator.ports.clock
+        node = self.node
+        load, clock = node.load, node.ports.clock
         if self.outcomes.weight:
             now_ms = clock.monotonic_ms()
             latency_ms = now_ms - self.outcomes.started_ms
@@ -167,14 +167,14 @@ class Batch:
         failure: Exception | None = None
         for request in requests:
             try:
-                request.answer(coordinator, wall_ms)
+                request.answer(node, wall_ms)
             except Exception as error:
                 failure = error
         if failure is not None:
             raise failure
 
     def _close(self) -> None:
-        table = self.coordinator.peers.requests
+        table = self.node.peers.requests
         table.close(self.id)
         for place, request in enumerate(self.requests):
             if not request.is_separate:
@@ -192,8 +192,8 @@ class Batch:
         self.separate_count += 1
         self.release(request)
         if not self.answered:
-            self.coordinator.load.in_flight -= 1  # Its operation counts it again.
-        self.coordinator.ports.count("requests_separated")
+            self.node.load.in_flight -= 1  # Its operation counts it again.
+        self.node.ports.count("requests_separated")
         request.separate(self, self.id + 1 + place, self.outcomes.split_off(request.weight))
 
     def separate_all(self) -> None:
@@ -204,9 +204,9 @@ class Batch:
     def on_time(self) -> None:
         """A replica is slow. The batch stays, to pass on its reply, for as long as any request is open."""
         self.separate_all()
-        table = self.coordinator.peers.requests
+        table = self.node.peers.requests
         if any(number in table.pending for number in self.numbers()):
-            table.remind(self.id, self.coordinator.ports.options.retry_ms)
+            table.remind(self.id, self.node.ports.options.retry_ms)
         else:
             table.close(self.id)
 

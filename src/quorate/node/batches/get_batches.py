@@ -22,7 +22,7 @@ from quorate.node.batches.messages import BATCH_REQUESTS_MAX, BATCHED_RECORD_BYT
 from quorate.node.retries.deduplication import attempts_in_doubt
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 _R: Final = 2
 _OK: Final = int(Status.OK)
@@ -40,62 +40,60 @@ class BatchedGet(Batched):
         self.record: Record | None = None
 
     def separate(self, batch: Batch, number: int, outcomes: RequestOutcomes) -> None:
-        get = GetOperation(batch.coordinator, self.bucket, self.placement, self.key, _R, self.timeout_ms, outcomes)
+        get = GetOperation(batch.node, self.bucket, self.placement, self.key, _R, self.timeout_ms, outcomes)
         get.take_over(number, batch.version, batch.awaited[0], self.digest, self.body, self.reply)
 
     def as_reply(self, number: int, status: int) -> ReadReply | WriteReply:
         return ReadReply(number, _ABSENT if status == _OK and not self.body else status, self.digest)
 
-    def answer(self, coordinator: Coordinator, now_ms: int) -> None:
-        result = without_unread(
-            coordinator, self.key, self.record, result_of(self.record, self.key, now_ms, False), now_ms
-        )
-        coordinator.load.measures.gets[outcome_of(result)] += 1
+    def answer(self, node: Router, now_ms: int) -> None:
+        result = without_unread(node, self.key, self.record, result_of(self.record, self.key, now_ms, False), now_ms)
+        node.load.measures.gets[outcome_of(result)] += 1
         self.reply(result)
 
 
 class GetBatch(Batch):
     """Gets that ask one other replica."""
 
-    def __init__(self, coordinator: Coordinator, member: int) -> None:
-        super().__init__(coordinator, True, (member,), _R)
+    def __init__(self, node: Router, member: int) -> None:
+        super().__init__(node, True, (member,), _R)
         self.reads: list[tuple[bytes, int]] = []
         self.timeout_ms = 0
         """The longest of its gets."""
 
     def start(self) -> None:
-        coordinator = self.coordinator
-        hedge_ms = min(coordinator.load.read_latency.estimate_ms, coordinator.ports.options.retry_ms)
-        self.id = coordinator.peers.requests.open_batch(self, len(self.requests), hedge_ms)
+        node = self.node
+        hedge_ms = min(node.load.read_latency.estimate_ms, node.ports.options.retry_ms)
+        self.id = node.peers.requests.open_batch(self, len(self.requests), hedge_ms)
         self.send(ReadBatch(self.id, self.timeout_ms, self.version, self.reads))
 
 
 class GetBatches:
     """Collects the gets of a turn."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: Router) -> None:
+        self._node = node
         self._batches: list[GetBatch] = []
         self._by_replicas: dict[tuple[int, ...], GetBatch] = {}
         self._turn = 0
         self._count = self._count_before = 0
         """Gets in this turn, and in the last one that had any. A get that is probably alone leaves immediately."""
-        self._requests_min = coordinator.ports.options.batch_requests_min
-        self._timeout_min_ms = int(coordinator.ports.options.retry_ms)
+        self._requests_min = node.ports.options.batch_requests_min
+        self._timeout_min_ms = int(node.ports.options.retry_ms)
 
     def take(
         self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int, reply: GetReply
     ) -> bool:
         """Start a get that this node coordinates as a replica. False: it needs its own operation."""
-        coordinator = self._coordinator
+        node = self._node
         if r != _R or bucket.serialised:
             return False
         if not self._count:
-            coordinator.ports.scheduler.call_soon(self._end_turn)
+            node.ports.scheduler.call_soon(self._end_turn)
         self._count += 1
         if self._count < self._requests_min and self._count_before < self._requests_min:
             return False
-        if timeout_ms <= self._timeout_min_ms or coordinator.bootstrap.may_lack_writes(key):
+        if timeout_ms <= self._timeout_min_ms or node.bootstrap.may_lack_writes(key):
             return False
         get = BatchedGet(bucket, placement, key, timeout_ms, reply)
         if not self._read_here(get):
@@ -112,7 +110,7 @@ class GetBatches:
 
     def _read_here(self, get: BatchedGet) -> bool:
         """False if the record is large, is unreadable, or has siblings that readers must not see."""
-        records = self._coordinator.storage.records
+        records = self._node.storage.records
         try:
             stored = records.read_written(get.key)
             if stored is None:
@@ -126,18 +124,18 @@ class GetBatches:
         return len(record.siblings) < 2 or not (get.bucket.shows_one or attempts_in_doubt(record))
 
     def _has_room(self, batch: GetBatch) -> bool:
-        return len(batch.requests) < BATCH_REQUESTS_MAX and batch.version == self._coordinator.view.version
+        return len(batch.requests) < BATCH_REQUESTS_MAX and batch.version == self._node.view.version
 
     def _batch_for(self, others: tuple[int, ...]) -> GetBatch | None:
         """The batch for the one of `others` whose turn it is; None if none of them can be used."""
-        peers = self._coordinator.peers
+        peers = self._node.peers
         self._turn = self._turn or peers.requests.next_turn()
         members = peers.nearest_first(tuple(sorted(others)), self._turn)
         if not members or not peers.usable(members[0]):
             return None
         found = [batch for batch in self._batches if batch.awaited[0] == members[0] and self._has_room(batch)]
         if not found:
-            found.append(GetBatch(self._coordinator, members[0]))
+            found.append(GetBatch(self._node, members[0]))
             self._batches.append(found[0])
         self._by_replicas[others] = found[0]
         return found[0]

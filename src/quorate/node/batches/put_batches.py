@@ -19,7 +19,7 @@ from quorate.node.batches.batch import Batch, Batched
 from quorate.node.batches.messages import BATCH_REQUESTS_MAX, BATCHED_RECORD_BYTES_MAX, WriteBatch
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 
 class BatchedPut(Batched):
@@ -47,14 +47,12 @@ class BatchedPut(Batched):
         self.previous_digest = NO_PREVIOUS
 
     def separate(self, batch: Batch, number: int, outcomes: RequestOutcomes) -> None:
-        put = self.operation(batch.coordinator, batch.needed, batch.coordinator.ports.number, outcomes)
+        put = self.operation(batch.node, batch.needed, batch.node.ports.number, outcomes)
         put.take_over(number, batch.version, batch.confirmed)
 
-    def operation(
-        self, coordinator: Coordinator, w: int, own_home: int, outcomes: RequestOutcomes | None
-    ) -> PutOperation:
+    def operation(self, node: Router, w: int, own_home: int, outcomes: RequestOutcomes | None) -> PutOperation:
         put = PutOperation(
-            coordinator,
+            node,
             self.bucket,
             self.placement,
             self.plan,
@@ -75,23 +73,23 @@ class BatchedPut(Batched):
     def as_reply(self, number: int, status: int) -> ReadReply | WriteReply:
         return WriteReply(number, status)
 
-    def answer(self, coordinator: Coordinator, now_ms: int) -> None:
-        coordinator.load.measures.puts["ok"] += 1
+    def answer(self, node: Router, now_ms: int) -> None:
+        node.load.measures.puts["ok"] += 1
         self.reply(self.result)
 
 
 class PutBatch(Batch):
     """Puts that go to the same other replicas."""
 
-    def __init__(self, coordinator: Coordinator, members: tuple[int, ...], w: int) -> None:
-        super().__init__(coordinator, False, members, w)
+    def __init__(self, node: Router, members: tuple[int, ...], w: int) -> None:
+        super().__init__(node, False, members, w)
         self.writes: list[tuple[int, bytes, bytes, int, int]] = []
-        self.patience_ms = coordinator.ports.options.retry_ms + coordinator.peers.patience_ms(members)
+        self.patience_ms = node.ports.options.retry_ms + node.peers.patience_ms(members)
         """Until the first reminder, which no deadline precedes."""
 
     def start(self, written: bool) -> None:
         """The commit here has ended."""
-        table = self.coordinator.peers.requests
+        table = self.node.peers.requests
         self.id = table.open_batch(self, len(self.requests), self.patience_ms)
         if written:
             self.send(WriteBatch(self.id, self.version, self.writes))
@@ -104,7 +102,7 @@ class PutBatch(Batch):
             put.on_committed(False)
 
     def release(self, request: Batched) -> None:
-        self.coordinator.load.in_flight_bytes -= len(cast(BatchedPut, request).body)
+        self.node.load.in_flight_bytes -= len(cast(BatchedPut, request).body)
 
 
 def _start(batch: PutBatch, written: bool) -> None:
@@ -114,16 +112,16 @@ def _start(batch: PutBatch, written: bool) -> None:
 class PutBatches:
     """Collects the puts of a commit."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
-        self._commits = coordinator.storage.commits
+    def __init__(self, node: Router) -> None:
+        self._node = node
+        self._commits = node.storage.commits
         self._by_replicas: dict[tuple[int, ...], PutBatch] = {}
         self._commit = -1
         """The number of the commit that those batches wait for."""
         self._count = self._count_before = 0
         """Puts in that commit, and in the last one before that had any. A put that is probably alone needs no batch."""
-        self._requests_min = coordinator.ports.options.batch_requests_min
-        self._timeout_min_ms = int(coordinator.ports.options.retry_ms)
+        self._requests_min = node.ports.options.batch_requests_min
+        self._timeout_min_ms = int(node.ports.options.retry_ms)
 
     def takes(self, put: BatchedPut) -> bool:
         """True if `put`, which needs nothing but w acknowledgements, should join a batch."""
@@ -142,8 +140,8 @@ class PutBatches:
 
     def add(self, put: BatchedPut, w: int, marker: int, replaced: int) -> None:
         """Store the record here, and have it sent. For `marker` and `replaced`, see `RecordStore.write`."""
-        coordinator = self._coordinator
-        coordinator.storage.records.queue(put.key, put.body, marker, replaced)
+        node = self._node
+        node.storage.records.queue(put.key, put.body, marker, replaced)
         self._follow_commits()
         members = put.plan.direct
         batch = self._by_replicas.get(members)
@@ -153,7 +151,7 @@ class PutBatches:
         batch.writes.append((put.timeout_ms, put.key, put.body, put.flags, put.previous_digest))
         if put.timeout_ms < batch.patience_ms:
             batch.patience_ms = float(put.timeout_ms)
-        coordinator.load.in_flight_bytes += len(put.body)
+        node.load.in_flight_bytes += len(put.body)
 
     def _follow_commits(self) -> None:
         """A batch takes no more puts once its commit is being written: it would send them before they are stored."""
@@ -164,11 +162,11 @@ class PutBatches:
 
     def _fits(self, batch: PutBatch, w: int) -> bool:
         has_room = len(batch.requests) < BATCH_REQUESTS_MAX
-        return has_room and batch.needed == w and batch.version == self._coordinator.view.version
+        return has_room and batch.needed == w and batch.version == self._node.view.version
 
     def _batch_for(self, members: tuple[int, ...], w: int) -> PutBatch:
         batch = self._by_replicas.get(members)
         if batch is None or not self._fits(batch, w):
-            batch = self._by_replicas[members] = PutBatch(self._coordinator, members, w)
+            batch = self._by_replicas[members] = PutBatch(self._node, members, w)
             self._commits.wait(False, _start, batch)
         return batch

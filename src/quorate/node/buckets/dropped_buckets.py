@@ -20,12 +20,12 @@ from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.keyspace import prefix_end
 from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.net.waits import admission, answers, pause, run, survive
 from quorate.node.buckets.bucket_ranges import first_bucket
 from quorate.node.buckets.late_writes import LateWrites
 from quorate.node.buckets.messages import DroppedAsk, DroppedReply
 from quorate.node.consensus.registers import pending_in
+from quorate.node.context import NodeContext
 from quorate.node.transactions.recovery import Recovery
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import unpack
@@ -43,15 +43,15 @@ LATE_RECORDS_MS: Final = 15_000
 class DroppedBuckets:
     """Of one node."""
 
-    def __init__(self, coordinator: Coordinator, recovery: Recovery) -> None:
-        self._ports = coordinator.ports
-        self._view = coordinator.view
-        self._peers = coordinator.peers
-        self._storage = coordinator.storage
-        self._read_only_mode = coordinator.read_only_mode
-        self._background = coordinator.load.background
+    def __init__(self, node: NodeContext, recovery: Recovery) -> None:
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._storage = node.storage
+        self._read_only_mode = node.read_only_mode
+        self._background = node.load.background
         self._recovery = recovery
-        self._late_writes = LateWrites(coordinator)
+        self._late_writes = LateWrites(node)
         self._finished = 0
         """This node has finished the transactions in all that was dropped up to this ring version."""
         self._passed = (0, 0)

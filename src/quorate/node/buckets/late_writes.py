@@ -29,7 +29,6 @@ from quorate.base.keyspace import (
 from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
 from quorate.base.ports import Space
 from quorate.dynamo.hints.hint import record_of, split_hint_key, unpack_hint
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.waits import admission, answers, pause, run, survive
 from quorate.node.buckets.bucket_epochs import ENTRIES_MAX, BucketEpochs
@@ -38,6 +37,7 @@ from quorate.node.buckets.late_write_rules import Span, joined, written_in
 from quorate.node.buckets.messages import ContactAsk, ContactReply
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.partial_records import paged_if_large
+from quorate.node.router import Router
 from quorate.storage.envelope import unpack
 
 log = logging.getLogger(__name__)
@@ -51,11 +51,11 @@ BUCKETS_REMEMBERED_MAX: Final = 4_096
 class LateWrites:
     """Of one node."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
-        self._ports = coordinator.ports
-        self._view = coordinator.view
-        self._spans = coordinator.storage.lone_spans
+    def __init__(self, node: Router) -> None:
+        self._node = node
+        self._ports = node.ports
+        self._view = node.view
+        self._spans = node.storage.lone_spans
         self._table: BucketEpochs | None = None
         """None until the node serves: an old or empty store adopts rings that were decided long ago."""
         self._live_since_ms: dict[bytes, float | None] = {}
@@ -63,10 +63,8 @@ class LateWrites:
         self._started = False
         self._running = False
         self._stopped = False
-        coordinator.lone_writes.on_lone_write = self._wake
-        coordinator.peers.dispatch.register(
-            {ContactAsk: self._on_ask, ContactReply: coordinator.peers.dispatch.on_reply}
-        )
+        node.lone_writes.on_lone_write = self._wake
+        node.peers.dispatch.register({ContactAsk: self._on_ask, ContactReply: node.peers.dispatch.on_reply})
 
     def _start(self) -> None:
         if self._view.serves:
@@ -107,23 +105,23 @@ class LateWrites:
         if self._view.serves:
             since_ms = self._since_ms(message.bucket)
             live_ms = None if since_ms is None else 1 + int(self._ports.clock.monotonic_ms() - since_ms)
-            self._coordinator.peers.send(member, ContactReply(message.id, self._view.bucket_epochs.changed, live_ms))
+            self._node.peers.send(member, ContactReply(message.id, self._view.bucket_epochs.changed, live_ms))
 
     async def _while_needed(self) -> None:
-        coordinator = self._coordinator
+        node = self._node
         while self._spans.exist and not self._stopped:
             await pause(self._ports, LOOK_INTERVAL_MS)
-            if self._stopped or coordinator.read_only_mode.broken or not self._view.serves:
+            if self._stopped or node.read_only_mode.broken or not self._view.serves:
                 continue
-            if not coordinator.lone_writes.has_contact():
-                coordinator.lone_writes.renew()
-            elif not coordinator.bootstrap.held_back:
+            if not node.lone_writes.has_contact():
+                node.lone_writes.renew()
+            elif not node.bootstrap.held_back:
                 await survive(self._ports, self._settle())
         self._running = False
 
     async def _settle(self) -> None:
         try:
-            await _Rescue(self._coordinator, self._spans.take(), lambda: self._stopped).run()
+            await _Rescue(self._node, self._spans.take(), lambda: self._stopped).run()
         except (StorageError, Overloaded, _Interrupted) as error:
             log.warning("the writes that this node accepted while cut off are not copied yet: %s", error)
             await pause(self._ports, ASK_TIMEOUT_MS)
@@ -138,11 +136,11 @@ class _Interrupted(Exception):
 class _Rescue:
     """One pass. It keeps to the ring of its beginning: a later change also deletes what the pass has copied."""
 
-    def __init__(self, coordinator: Coordinator, spans: list[Span], is_stopped: Callable[[], bool]) -> None:
-        self._coordinator = coordinator
-        self._ports = coordinator.ports
-        self._storage = coordinator.storage
-        self._table: BucketEpochs = coordinator.view.bucket_epochs
+    def __init__(self, node: Router, spans: list[Span], is_stopped: Callable[[], bool]) -> None:
+        self._node = node
+        self._ports = node.ports
+        self._storage = node.storage
+        self._table: BucketEpochs = node.view.bucket_epochs
         self._spans = spans
         self._is_stopped = is_stopped
         self._late: dict[bytes, Span | None] = {}
@@ -155,7 +153,7 @@ class _Rescue:
         for replica in list(self._storage.hints.by_replica):
             await self._copy_hints(replica)
         self._storage.commits.flush()
-        start, end = b"", self._coordinator.view.ring.partitions.to_bytes(2, "big")
+        start, end = b"", self._node.view.ring.partitions.to_bytes(2, "big")
         while prefix := first_bucket(self._ports.engine, start, end):
             start = prefix_end(prefix)
             if (span := await self._late_span(prefix[3:])) is not None:
@@ -167,7 +165,7 @@ class _Rescue:
         while page := self._storage.hints.page(replica, after, CHUNK_RECORDS):
             for after, stored in page:
                 key = split_hint_key(after)[1]
-                is_key = is_storage_key(key, self._coordinator.view.ring.partitions)
+                is_key = is_storage_key(key, self._node.view.ring.partitions)
                 if is_key and (span := await self._late_span(split_storage_key(key)[1])) is not None:
                     self._copy(key, partial(_of_hint, after, stored), span)
             await self._rest(1 + len(page) // SCAN_RECORDS_PER_OPERATION)
@@ -189,7 +187,7 @@ class _Rescue:
                 return
 
     async def _rest(self, operations: int) -> None:
-        await admission(self._ports, self._coordinator.load.background, operations)
+        await admission(self._ports, self._node.load.background, operations)
         await pause(self._ports, 0)
         self._check_running()
 
@@ -199,7 +197,7 @@ class _Rescue:
 
     async def _late_span(self, stored: bytes) -> Span | None:
         """The span that covers all late writes to this stored bucket; None: there are none."""
-        if not self._table.is_retired(stored) or self._coordinator.view.bucket(stored).serialised:
+        if not self._table.is_retired(stored) or self._node.view.bucket(stored).serialised:
             return None
         if stored not in self._late:
             name, number = bucket_name(stored), bucket_epoch_of(stored)
@@ -215,11 +213,11 @@ class _Rescue:
 
     async def _age_of_change(self, name: bytes) -> float | None:
         """At most how long ago the bucket got its live bucket epoch; None: no member can tell."""
-        coordinator, clock = self._coordinator, self._ports.clock
-        asked_ms, members = clock.monotonic_ms(), coordinator.lone_writes.to_ask()
-        found = await answers(coordinator.peers, members, partial(ContactAsk, bucket=name), ASK_TIMEOUT_MS)
+        node, clock = self._node, self._ports.clock
+        asked_ms, members = clock.monotonic_ms(), node.lone_writes.to_ask()
+        found = await answers(node.peers, members, partial(ContactAsk, bucket=name), ASK_TIMEOUT_MS)
         self._check_running()
-        if not found and coordinator.lone_writes.neighbours():
+        if not found and node.lone_writes.neighbours():
             raise _Interrupted("no other member answers")
         if any(reply.changed > self._table.changed for reply in found.values()):
             raise _Interrupted("the buckets have changed again")
@@ -241,7 +239,7 @@ class _Rescue:
         if late is None:
             return
         live_key = storage_key(partition, self._table.live(bucket_name(stored)), own_key)
-        bucket, pages = self._coordinator.view.bucket(stored), storage.pages.of(live_key)
+        bucket, pages = self._node.view.bucket(stored), storage.pages.of(live_key)
         late = paged_if_large(pages, late, self._ports.options.page_fanout)
         storage.pages.commit(pages, late)
         body, placement = encode_record(late), bucket.placements[partition]

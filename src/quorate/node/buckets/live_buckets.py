@@ -26,12 +26,12 @@ from quorate.dynamo.quorum.requests import GetRequest, PutRequest
 from quorate.dynamo.ring.buckets import is_read_only
 from quorate.dynamo.versions.record import Context
 from quorate.node.buckets.table_names import BUCKET_PREFIX
+from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import IF_UNCHANGED
 from quorate.node.leases.lease_table import takes_data
 from quorate.node.transactions.protocol import COMMIT, GUARD, NO_VERSION, PREPARE, RESERVE, is_ordinary
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
     from quorate.node.crdt.key_queues import WaitingRequest
 
 Reply = Callable[[Any], None]
@@ -66,9 +66,9 @@ def _begins_a_write(put: PutRequest) -> bool:
 class LiveBuckets:
     """Of one coordinator."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
-        self._view = coordinator.view
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._view = node.view
 
     def of_get(self, request: GetRequest) -> GetRequest:
         stored = self._view.bucket_epochs.read_as(request.bucket)
@@ -97,14 +97,14 @@ class LiveBuckets:
 
     def _when_open(self, request: PutRequest, reply: Reply, remaining_ms: int) -> None:
         """Start the write again with the next ring. Only a client's own request waits, and not for long."""
-        coordinator, waits = self._coordinator, True
+        node, waits = self._node, True
 
         def end(is_newer: bool) -> None:
             nonlocal waits
             if waits:
                 waits = False
                 if is_newer:
-                    coordinator.put(request, reply)
+                    node.put(request, reply)
                 else:
                     reply(Failure("unavailable", RETIRED))
 
@@ -113,8 +113,8 @@ class LiveBuckets:
         elif request.bucket.startswith(BUCKET_PREFIX):
             end(False)  # The bucket may lose `conflicts=none`.
         else:
-            coordinator.rings.when_newer(self._view.version, partial(end, True))
-            coordinator.ports.scheduler.call_later(CLOSED_WAIT_MS, partial(end, False))
+            node.rings.when_newer(self._view.version, partial(end, True))
+            node.ports.scheduler.call_later(CLOSED_WAIT_MS, partial(end, False))
 
     def has_ended(self, stored: bytes) -> bool:
         """True if no write may begin in this bucket epoch now."""
@@ -140,20 +140,20 @@ class LiveBuckets:
         if not is_refusal(result):
             reply(result)
         elif isinstance(request, GetRequest):
-            self._coordinator.get(request, reply)
+            self._node.get(request, reply)
         elif request.bucket.startswith(BUCKET_PREFIX):
             reply(result)
         else:
-            self._coordinator.put(request, reply)
+            self._node.put(request, reply)
 
     def _on_put(
         self, request: PutRequest, tried: bytes, reply: Reply, remaining_ms: int, may_wait: bool, result: object
     ) -> None:
         if is_refusal(result) and self.has_ended(tried):
-            self._coordinator.put(request, reply, remaining_ms)
+            self._node.put(request, reply, remaining_ms)
         elif is_refusal(result) and may_wait:
             again = partial(self._on_put, request, tried, reply, remaining_ms, False, result)
-            self._coordinator.ports.scheduler.call_later(RING_DELAY_MS, again)
+            self._node.ports.scheduler.call_later(RING_DELAY_MS, again)
         else:
             reply(result)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -19,9 +19,7 @@ from quorate.dynamo.quorum.requests import PutRequest
 from quorate.net.waits import answer
 from quorate.node.buckets.late_write_rules import CONTACT_MS
 from quorate.node.buckets.messages import ContactAsk, ContactReply
-
-if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.node.context import NodeContext
 
 ASKED_MAX: Final = 3
 ASK_INTERVAL_MS: Final = 100
@@ -42,11 +40,11 @@ class _Waiting(NamedTuple):
 class LoneWrites:
     """Of one coordinator."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
-        self._clock = coordinator.ports.clock
-        self._view = coordinator.view
-        self._spans = coordinator.storage.lone_spans
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._clock = node.ports.clock
+        self._view = node.view
+        self._spans = node.storage.lone_spans
         self._contact_until_ms = self._renew_ms = self._ask_ms = float("-inf")
         self._is_alone = False
         """No member has answered in time since the last contact."""
@@ -58,7 +56,7 @@ class LoneWrites:
         return tuple(filter(self._view.is_near, self._view.other_numbers))
 
     def to_ask(self) -> list[int]:
-        peers = self._coordinator.peers
+        peers = self._node.peers
         return [member for member in peers.nearest_first(self.neighbours(), 0) if peers.usable(member)][:ASKED_MAX]
 
     def has_contact(self) -> bool:
@@ -75,7 +73,7 @@ class LoneWrites:
         elif not self.neighbours():  # No bucket is replaced while the only member of a region is away.
             self._on_contact(now_ms)
         for member in members:
-            asked = answer(self._coordinator.peers, member, partial(ContactAsk, bucket=ALL_BUCKETS), CONTACT_MS)
+            asked = answer(self._node.peers, member, partial(ContactAsk, bucket=ALL_BUCKETS), CONTACT_MS)
             asked.start(partial(self._on_answer, member, now_ms))
 
     def delays(self, request: PutRequest, reply: Reply, is_forwarded: bool, caught_up: bool, timeout_ms: int) -> bool:
@@ -89,13 +87,13 @@ class LoneWrites:
         if not self._is_alone and len(self._waiting) < WAITING_MAX and self.to_ask():
             self._waiting.append(_Waiting(request, reply, is_forwarded, caught_up, now_ms + timeout_ms))
             give_up = partial(self._give_up, self._waiting)
-            self._coordinator.ports.scheduler.call_later(min(WAIT_MS_MAX, timeout_ms / 2), give_up)
+            self._node.ports.scheduler.call_later(min(WAIT_MS_MAX, timeout_ms / 2), give_up)
             return True
         self._give_up(self._waiting)
         try:
             self._spans.note()
         except Overloaded as error:
-            reply(self._coordinator.load.put_failed(Failure("overloaded", str(error), [], error.retry_after_ms)))
+            reply(self._node.load.put_failed(Failure("overloaded", str(error), [], error.retry_after_ms)))
             return True
         self.on_lone_write()
         return False
@@ -107,7 +105,7 @@ class LoneWrites:
         elif reply.changed <= self._view.bucket_epochs.changed:
             self._on_contact(asked_ms)
         else:
-            rings = self._coordinator.rings
+            rings = self._node.rings
             rings.ask(member, reply.changed)
             rings.when_newer(reply.changed - 1, partial(self._on_contact, asked_ms))
 
@@ -124,15 +122,13 @@ class LoneWrites:
             self._start_waiting()
 
     def _start_waiting(self) -> None:
-        coordinator = self._coordinator
+        node = self._node
         waiting, self._waiting = self._waiting, []
         for one in waiting:
             left_ms = int(one.ends_ms - self._clock.monotonic_ms())
             if left_ms <= 0:
-                one.reply(
-                    coordinator.load.put_failed(Failure("unavailable", "the time ran out before the write began"))
-                )
+                one.reply(node.load.put_failed(Failure("unavailable", "the time ran out before the write began")))
             elif one.is_forwarded:
-                coordinator.put(one.request, one.reply, left_ms, one.caught_up)
+                node.put(one.request, one.reply, left_ms, one.caught_up)
             else:
-                coordinator.put(replace(one.request, timeout_ms=left_ms), one.reply, 0, one.caught_up)
+                node.put(replace(one.request, timeout_ms=left_ms), one.reply, 0, one.caught_up)

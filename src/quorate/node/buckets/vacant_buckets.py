@@ -23,7 +23,6 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.keyspace import bucket_name, bucket_prefixes, prefix_end, split_storage_key
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.ring.buckets import BucketSettings
 from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.net.waits import Wait, answers, pause, run, survive, together
@@ -31,6 +30,7 @@ from quorate.node.buckets.bucket_changes import known_everywhere
 from quorate.node.buckets.bucket_epochs import FREED_TOGETHER_MAX, BucketEpochs
 from quorate.node.buckets.messages import VacantAsk, VacantReply
 from quorate.node.buckets.table_names import BUCKET_PREFIX
+from quorate.node.context import NodeContext
 from quorate.node.membership.paxos.decisions import RingDecisions
 
 LOOK_INTERVAL_MS: Final = 1_000
@@ -45,12 +45,12 @@ _OF_A_TABLE: Final = BucketSettings(conflicts="none")
 class VacantBuckets:
     """Of one node."""
 
-    def __init__(self, coordinator: Coordinator, decisions: RingDecisions, has_guests: Callable[[], bool]) -> None:
+    def __init__(self, node: NodeContext, decisions: RingDecisions, has_guests: Callable[[], bool]) -> None:
         """`has_guests()`: true while a former member may still hand over records."""
-        self._coordinator = coordinator
-        self._ports = coordinator.ports
-        self._view = coordinator.view
-        self._peers = coordinator.peers
+        self._node = node
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
         self._decisions = decisions
         self._has_guests = has_guests
         self._running = False
@@ -153,12 +153,12 @@ class VacantBuckets:
         run(answer(), send)
 
     async def _vacant_here(self, names: list[bytes], version: int) -> list[bytes]:
-        coordinator = self._coordinator
+        node = self._node
         if self._view.version < version or not self._is_settled():
             return []
-        used = {bucket_name(split_storage_key(key)[1]) for key in coordinator.queues.waiting}
+        used = {bucket_name(split_storage_key(key)[1]) for key in node.queues.waiting}
         try:
-            coordinator.storage.commits.flush()
+            node.storage.commits.flush()
             used |= await self._with_records(names)
         except StorageError:
             return []
@@ -166,9 +166,9 @@ class VacantBuckets:
 
     def _is_settled(self) -> bool:
         """True if this node lacks no record, and has none to pass on."""
-        coordinator, view = self._coordinator, self._view
-        is_whole = view.serves and not coordinator.read_only_mode.reason and not coordinator.bootstrap.partitions
-        moves = bool(coordinator.storage.hints.by_replica) or view.ring.transition is not None or self._has_guests()
+        node, view = self._node, self._view
+        is_whole = view.serves and not node.read_only_mode.reason and not node.bootstrap.partitions
+        moves = bool(node.storage.hints.by_replica) or view.ring.transition is not None or self._has_guests()
         return is_whole and not moves and not self._stopped
 
     async def _with_records(self, names: Sequence[bytes]) -> set[bytes]:

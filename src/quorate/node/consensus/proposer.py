@@ -62,7 +62,7 @@ from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import digest_of
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 BACKOFF_MS: Final = 8
 """Base of the random, exponential backoff between proposers that outbid each other."""
@@ -107,7 +107,6 @@ class RegisterOperation:
         "_ballot",
         "_body",
         "_bucket",
-        "_coordinator",
         "_copies",
         "_done",
         "_ends_ms",
@@ -115,6 +114,7 @@ class RegisterOperation:
         "_id",
         "_key",
         "_majority",
+        "_node",
         "_others",
         "_outbid",
         "_outcomes",
@@ -135,18 +135,18 @@ class RegisterOperation:
 
     def __init__(
         self,
-        coordinator: Coordinator,
+        node: Router,
         key: bytes,
         requests: list[WaitingRequest],
         done: Callable[[bytes], None],
     ) -> None:
-        self._coordinator = coordinator
-        self._registers = coordinator.storage.registers
+        self._node = node
+        self._registers = node.storage.registers
         self._key = key
         self._requests = requests
         self._done = done
         self._ends_ms = max([one.ends_ms for one in requests])
-        self._outcomes = RequestOutcomes(coordinator, read=False)
+        self._outcomes = RequestOutcomes(node, read=False)
         self._id = 0
         self._others: list[int] = []
         """The key's other replicas that are connected."""
@@ -176,7 +176,7 @@ class RegisterOperation:
             request = one.request
             if isinstance(request, PutRequest) and needs_sync(request.step):
                 self._synced = True
-        coordinator.load.in_flight += 1
+        node.load.in_flight += 1
 
     def start(self) -> None:
         """Run the requests. The operation answers them all, and then calls `done`."""
@@ -187,32 +187,32 @@ class RegisterOperation:
             raise
 
     def _begin(self) -> None:
-        coordinator, key = self._coordinator, self._key
-        view = coordinator.view
+        node, key = self._node, self._key
+        view = node.view
         self._version, self._ballot = view.version, NO_BALLOT
         self._bucket = bucket = view.bucket_of(key)
         placement = bucket.placement_of(key)
         if not (bucket.serialised and placement.coordinates):
             self._fail("unavailable", "the key has moved to other nodes" if bucket.serialised else _CONVERTED)
             return
-        if view.has_bucket_epochs and coordinator.live_buckets.ends(key, self._requests):
+        if view.has_bucket_epochs and node.live_buckets.ends(key, self._requests):
             self._fail("unavailable", RETIRED)
             return
         self._sides = placement.sides or (placement.write_replicas,)
         others = placement.other_write_replicas
         if bucket.converting:  # The bucket is about to read single copies, so every copy in every region must accept.
             self._sides = tuple([(member,) for member in placement.all_replicas])
-            others = tuple([member for member in placement.all_replicas if member != coordinator.ports.number])
-        if coordinator.read_only_mode.reason:
-            self._fail("unavailable", f"this node is fenced: {coordinator.read_only_mode.reason}")
+            others = tuple([member for member in placement.all_replicas if member != node.ports.number])
+        if node.read_only_mode.reason:
+            self._fail("unavailable", f"this node is fenced: {node.read_only_mode.reason}")
             return
         try:
             self._held = self._registers.held(key)
         except (StorageError, Overloaded) as error:
             self._fail("unavailable", f"this node cannot read its copy of the key: {error}")
             return
-        self._others = [member for member in others if coordinator.peers.connected(member)]
-        if not is_majority(self._sides, [coordinator.ports.number, *self._others]):
+        self._others = [member for member in others if node.peers.connected(member)]
+        if not is_majority(self._sides, [node.ports.number, *self._others]):
             self._lack(others)
         elif self._goes_on():
             self._propose(self._held.register, decided=False)
@@ -223,14 +223,14 @@ class RegisterOperation:
 
     def _rehearse(self, wanted: Unrehearsed, pages: PageSet, minted: Actor) -> None:
         """Prepare a long write in small steps, and then restart the operation. `minted` is an actor created for it."""
-        coordinator, one = self._coordinator, self._requests[0]
-        coordinator.peers.requests.close(self._id)
+        node, one = self._node, self._requests[0]
+        node.peers.requests.close(self._id)
         self._id, self._awaited = 0, []
         if len(self._requests) > 1:  # An incremental write serves one request, so the others return to the queue.
             others, self._requests = self._requests[1:], [one]
             for other in others:
                 other.hold()
-            coordinator.queues.resume(self._key, others)
+            node.queues.resume(self._key, others)
             self._begin()
             return
         self._pages, wanted.rehearsal.minted = pages, minted
@@ -243,11 +243,11 @@ class RegisterOperation:
                 self._fail(failure.kind, failure.message)
                 return
             if is_committed:
-                more_ms = long_write_ms(coordinator.ports.options.request_timeout_ms, len(wanted.rehearsal.changes))
-                self._ends_ms = max(self._ends_ms, coordinator.ports.clock.monotonic_ms() + more_ms)
+                more_ms = long_write_ms(node.ports.options.request_timeout_ms, len(wanted.rehearsal.changes))
+                self._ends_ms = max(self._ends_ms, node.ports.clock.monotonic_ms() + more_ms)
             self.start()
 
-        rehearse(coordinator, pages, wanted.rehearsal, wanted.rules, None if is_committed else one, on_rehearsed)
+        rehearse(node, pages, wanted.rehearsal, wanted.rules, None if is_committed else one, on_rehearsed)
 
     def _changes_nothing(self) -> bool:
         """True if the requests would not change the local copy, so that a read phase may be enough."""
@@ -264,13 +264,13 @@ class RegisterOperation:
         return not value.changed
 
     def _value_of(self, base: Record | None) -> tuple[RegisterValue, OwnEvents]:
-        coordinator = self._coordinator
-        events = OwnEvents(coordinator.storage.new_versions, base, self._held)
-        pages, clock, fanout = self._pages, coordinator.ports.clock, coordinator.ports.options.page_fanout
+        node = self._node
+        events = OwnEvents(node.storage.new_versions, base, self._held)
+        pages, clock, fanout = self._pages, node.ports.clock, node.ports.options.page_fanout
         if pages is not None and pages.rehearsal is not None:
             events.minted = pages.rehearsal.minted
         else:
-            pages = coordinator.storage.pages.of(self._key) if self._may_meet_elements(base) else None
+            pages = node.storage.pages.of(self._key) if self._may_meet_elements(base) else None
         # Requests that were proposed together must stay together, so they cannot become incremental.
         if pages is not None:
             pages.rehearses = self._rehearsals < REHEARSALS_MAX and (not self._proposed or len(self._requests) == 1)
@@ -285,7 +285,7 @@ class RegisterOperation:
         return base is not None and bool(base.elements)
 
     def _proposer(self) -> int:
-        return make_actor(self._coordinator.ports.number, self._coordinator.storage.epochs.born)
+        return make_actor(self._node.ports.number, self._node.storage.epochs.born)
 
     def _goes_on(self) -> bool:
         """True if this process wrote the key last under the current ring, and so may skip the prepare phase."""
@@ -306,7 +306,7 @@ class RegisterOperation:
 
     def _ask(self, ballot: Ballot) -> None:
         """Ask the replicas for their copies, and for a promise of `ballot` unless it is `NO_BALLOT`."""
-        me, key, held = self._coordinator.ports.number, self._key, self._held
+        me, key, held = self._node.ports.number, self._key, self._held
         self._ballot, self._sent = ballot, False
         self._copies: dict[int, tuple[Register | None, bool]] = {}
         votes = self._registers.votes(key, held)
@@ -324,21 +324,21 @@ class RegisterOperation:
         if ballot != NO_BALLOT or me not in self._copies:
             return
         if self._registers.syncs_step(self._synced):
-            self._coordinator.storage.commits.wait(True, self._on_own, number)
+            self._node.storage.commits.wait(True, self._on_own, number)
         else:
             self._registers.when_synced(key, self._on_own, number)
 
     def _open(self) -> None:
         """Begin a new phase. Replies to earlier phases are ignored from now on."""
-        coordinator = self._coordinator
-        coordinator.peers.requests.close(self._id)
-        self._id = coordinator.peers.requests.open(self, self._left_ms())
+        node = self._node
+        node.peers.requests.close(self._id)
+        self._id = node.peers.requests.open(self, self._left_ms())
         self._majority = Majority(self._sides)
         self._awaited = self._others.copy()
         self._outcomes.ask_all_again()
 
     def _send(self, message: RegisterAsk | RegisterAccept) -> None:
-        send = self._coordinator.ports.transport.send
+        send = self._node.ports.transport.send
         number = self._id
         for member in self._others:
             # A failed send may already have reported the member as disconnected.
@@ -350,13 +350,13 @@ class RegisterOperation:
     def _on_own(self, number: int, durable: bool) -> None:
         """Count this node's own promise or vote once it is durable."""
         if number == self._id and durable:
-            self._agreed(self._coordinator.ports.number)
+            self._agreed(self._node.ports.number)
 
     def on_reply(self, member: int, message: RegisterReply) -> None:
         self._outcomes.answered(member)
         if member not in self._awaited:
             return
-        if message.body and self._coordinator.storage.pages.defers(member, message, 0.0, self._key, message.body):
+        if message.body and self._node.storage.pages.defers(member, message, 0.0, self._key, message.body):
             return
         if message.status == _OK:
             if not self._sent:
@@ -365,7 +365,7 @@ class RegisterOperation:
             self._agreed(member)
             return
         if message.status == Status.STALE_RING:
-            self._coordinator.rings.when_newer(self._version, self._retry_now(self._id))
+            self._node.rings.when_newer(self._version, self._retry_now(self._id))
             return
         self._awaited.remove(member)
         self._outbid = max(self._outbid, message.promised)
@@ -386,7 +386,7 @@ class RegisterOperation:
     def _agreed(self, member: int) -> None:
         if not self._majority.agree(member):
             return
-        if self._coordinator.view.version != self._version:
+        if self._node.view.version != self._version:
             self._begin()
         elif self._sent:
             self._send_to_copies()
@@ -399,13 +399,13 @@ class RegisterOperation:
         bucket = self._bucket
         if is_copied(bucket.scheme):
             placement = bucket.placement_of(self._key)
-            self._coordinator.cross_region.send(self._key, self._body, bucket.flags, placement, None, self._push)
+            self._node.cross_region.send(self._key, self._body, bucket.flags, placement, None, self._push)
 
     def _look_at_others(self) -> None:
         """Retry or fail if the current phase can no longer reach a majority."""
         waiting = self._awaited.copy()
         if not self._registers.abstains(self._key):
-            waiting.append(self._coordinator.ports.number)
+            waiting.append(self._node.ports.number)
         if self._majority.possible(waiting):
             return
         if self._outbid > self._ballot or self._sent:
@@ -417,7 +417,7 @@ class RegisterOperation:
         """Choose the latest of the copies that a majority has sent, and continue with the next phase."""
         found = [register for register, _ in self._copies.values() if register is not None]
         try:
-            base = latest(found, partial(self._coordinator.storage.pages.synced, self._key)) if found else None
+            base = latest(found, partial(self._node.storage.pages.synced, self._key)) if found else None
         except StorageError as error:
             self._fail("unavailable", str(error))
             return
@@ -479,7 +479,7 @@ class RegisterOperation:
             self._accept(ballot, body, value, events.marker)
 
     def _encoded(self, base: Record | None, value: RegisterValue, record: Record, ballot: Ballot) -> bytes:
-        view, pending, trace = self._coordinator.view, value.pending, trace_of(base)
+        view, pending, trace = self._node.view, value.pending, trace_of(base)
         if pending is not None:
             trace |= trace_left_by(pending, self._key)
         senders = value.senders(view.names)
@@ -488,7 +488,7 @@ class RegisterOperation:
     def _apply_all(self, value: RegisterValue, events: OwnEvents, done: list[Result | Blocked] | None) -> bool:
         """Compute the results, unless an earlier proposal has `done` so, and store new pages. False ends this
         attempt."""
-        pages, marker = self._coordinator.storage.pages, events.marker
+        pages, marker = self._node.storage.pages, events.marker
         try:
             self._results = done or [self._apply(value, one) for one in self._requests]
             record = value.record
@@ -508,7 +508,7 @@ class RegisterOperation:
 
     def _apply(self, value: RegisterValue, one: WaitingRequest) -> Result | Blocked:
         """Apply one request, unless it repeats a write that the register may have forgotten."""
-        request, coordinator, key = one.request, self._coordinator, self._key
+        request, node, key = one.request, self._node, self._key
         delivery = request.delivery if isinstance(request, PutRequest) else None
         if delivery is not None and self._may_have_dropped_receipt(delivery):
             return Failure("unknown", FORGOTTEN)
@@ -516,8 +516,8 @@ class RegisterOperation:
             return _CONVERTING
         if not (isinstance(request, PutRequest) and request.operation) or request.operation in value.refused:
             return _applied(value, request)
-        recent, listed = coordinator.storage.records.recent, value.operations
-        waited_ms = coordinator.waited_ms(request, int(one.ends_ms - coordinator.ports.clock.monotonic_ms()))
+        recent, listed = node.storage.records.recent, value.operations
+        waited_ms = node.waited_ms(request, int(one.ends_ms - node.ports.clock.monotonic_ms()))
         if recent.register_may_have_forgotten(key, value.record, listed, request, waited_ms):
             return Failure("unknown", FORGOTTEN)
         if request.operation in listed and recent.has_proposed(key, request):
@@ -530,7 +530,7 @@ class RegisterOperation:
         return result
 
     def _may_have_dropped_receipt(self, delivery: Delivery) -> bool:
-        view = self._coordinator.view
+        view = self._node.view
         if delivery.member not in view.names:  # Registers keep completion records only for members.
             return delivery.attempt > 0 or self._version > delivery.ring_version
         # A key loses its completion records if its bucket leaves `conflicts=none` and returns, in two ring versions.
@@ -568,7 +568,7 @@ class RegisterOperation:
                 return
             if self._push is not None:
                 for member in self._others:
-                    self._coordinator.ports.transport.send(member, self._push)
+                    self._node.ports.transport.send(member, self._push)
             self._send(RegisterAccept(number, self._left_ms(), self._version, key, body, self._synced))
             if votes and not synced:
                 self._on_own(number, True)
@@ -581,9 +581,9 @@ class RegisterOperation:
     # --- time, and other members ---
 
     def on_time(self) -> None:
-        now_ms = self._coordinator.ports.clock.monotonic_ms()
+        now_ms = self._node.ports.clock.monotonic_ms()
         self._outcomes.report_timeouts(self._awaited, now_ms)
-        names = ", ".join(self._coordinator.peers.names(self._awaited))
+        names = ", ".join(self._node.peers.names(self._awaited))
         who = (
             "conflicts is being changed, and not every replica"
             if self._bucket.converting
@@ -603,7 +603,7 @@ class RegisterOperation:
         """Do nothing: every replica has been asked, so none can replace the silent one."""
 
     def _left_ms(self) -> int:
-        return max(1, int(self._ends_ms - self._coordinator.ports.clock.monotonic_ms()))
+        return max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms()))
 
     def _retry_now(self, number: int) -> Callable[[], None]:
         """Return a callback that restarts the operation, unless the phase `number` has ended by then."""
@@ -616,28 +616,28 @@ class RegisterOperation:
 
     def _give_up_phase_later(self) -> None:
         """After a replica refuses the ballot, wait briefly for the others to form a majority, and then retry."""
-        coordinator, number = self._coordinator, self._id
+        node, number = self._node, self._id
 
         def give_up() -> None:
             if number == self._id and self._requests:
                 self._retry_later()
 
-        coordinator.ports.scheduler.call_later(OUTBID_WAIT_MS + coordinator.peers.patience_ms(self._others), give_up)
+        node.ports.scheduler.call_later(OUTBID_WAIT_MS + node.peers.patience_ms(self._others), give_up)
 
     def _retry_later(self) -> None:
         """Retry after a random delay that gives a competing proposer its two round trips."""
-        coordinator = self._coordinator
+        node = self._node
         self._attempts += 1
         longest_ms = min(BACKOFF_MS << self._attempts, BACKOFF_MAX_MS)
-        longest_ms += 2 * int(coordinator.peers.patience_ms(self._others))
+        longest_ms += 2 * int(node.peers.patience_ms(self._others))
         self._open()
-        coordinator.ports.count("register_writes_outbid")
-        coordinator.ports.scheduler.call_later(coordinator.ports.rng.below(longest_ms), self._retry_now(self._id))
+        node.ports.count("register_writes_outbid")
+        node.ports.scheduler.call_later(node.ports.rng.below(longest_ms), self._retry_now(self._id))
 
     # --- answers ---
 
     def _lack(self, missing: Iterable[int]) -> None:
-        names = ", ".join(self._coordinator.peers.names(sorted(set(missing))))
+        names = ", ".join(self._node.peers.names(sorted(set(missing))))
         needed = (
             "conflicts is being changed, so every replica"
             if self._bucket.converting
@@ -648,7 +648,7 @@ class RegisterOperation:
     def _fail(self, kind: FailureKind, message: str) -> None:
         if self._proposed:
             kind = "unknown"
-        load = self._coordinator.load
+        load = self._node.load
         for one in self._requests:
             if isinstance(one.request, PutRequest):
                 one.outcome = load.put_failed(Failure(kind, message))
@@ -657,7 +657,7 @@ class RegisterOperation:
         self._end()
 
     def _answer(self) -> None:
-        measures = self._coordinator.load.measures
+        measures = self._node.load.measures
         for one, result in zip(self._requests, self._results, strict=True):
             one.outcome = result
             if isinstance(result, Blocked):
@@ -667,20 +667,20 @@ class RegisterOperation:
 
     def _end(self) -> None:
         """Answer the requests and release the key, even if a reply callback raises."""
-        coordinator = self._coordinator
+        node = self._node
         requests, self._requests = self._requests, []
         if not requests:
             return
-        coordinator.peers.requests.close(self._id)
+        node.peers.requests.close(self._id)
         self._id = 0
-        coordinator.load.in_flight -= 1
+        node.load.in_flight -= 1
         if self._outcomes.weight:
-            now_ms = coordinator.ports.clock.monotonic_ms()
-            coordinator.load.on_answered(now_ms - self._outcomes.started_ms, now_ms, self._awaited)
+            now_ms = node.ports.clock.monotonic_ms()
+            node.load.on_answered(now_ms - self._outcomes.started_ms, now_ms, self._awaited)
         try:
             for one in requests:
                 if isinstance(one.outcome, Blocked):
-                    coordinator.lock_table.block(self._key, one)
+                    node.lock_table.block(self._key, one)
                 else:
                     one.answer(one.outcome)
         finally:

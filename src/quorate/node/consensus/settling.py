@@ -13,11 +13,11 @@ from quorate.base.errors import Overloaded, StorageError
 from quorate.base.keyspace import split_storage_key
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.base.node_ports import Ports
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record_types import Ballot, Context
 from quorate.node.consensus.promises import Promises
+from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import IF_ABSENT, IF_UNCHANGED
 
 INTERVAL_MS: Final = 2.0 * REQUEST_TIMEOUT_DEFAULT_MS
@@ -30,9 +30,9 @@ _NEVER: Final = Context({1: 1})
 class Settling:
     """Periodically ends this node's stale promises, a few at a time."""
 
-    def __init__(self, ports: Ports, coordinator: Coordinator, promises: Promises) -> None:
+    def __init__(self, ports: Ports, node: NodeContext, promises: Promises) -> None:
         self._ports = ports
-        self._coordinator = coordinator
+        self._node = node
         self._promises = promises
         self._seen: dict[bytes, Ballot] = {}
         """The promises that were open at the previous check."""
@@ -40,7 +40,7 @@ class Settling:
     def look(self) -> None:
         """End the promises that have stayed open since the previous check, and schedule the next check."""
         given = self._promises.given
-        view = self._coordinator.view
+        view = self._node.view
         ended = 0
         for key, ballot in self._seen.items():
             if given.get(key) != ballot:
@@ -51,7 +51,7 @@ class Settling:
             elif ended < ENDED_AT_ONCE_MAX and not view.is_retired(key):
                 ended += 1
                 self._ports.count("register_writes_ended")
-                self._coordinator.queues.do(key, self._end(key), 0, REQUEST_TIMEOUT_DEFAULT_MS, lambda result: None)
+                self._node.queues.do(key, self._end(key), 0, REQUEST_TIMEOUT_DEFAULT_MS, lambda result: None)
         self._seen = dict(given)
         self._ports.scheduler.call_later(INTERVAL_MS, self.look)
 
@@ -59,7 +59,7 @@ class Settling:
         """Return a write that keeps the key's value, or stores a tombstone if the key is absent."""
         _, bucket, name = split_storage_key(key)
         try:
-            is_there = self._coordinator.storage.registers.held(key).register is not None
+            is_there = self._node.storage.registers.held(key).register is not None
         except (StorageError, Overloaded):
             is_there = False
         if is_there:  # `IF_ABSENT` could delete a key that has expired only by this node's clock.

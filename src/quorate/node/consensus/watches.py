@@ -13,7 +13,7 @@ Watches live only in memory, and their messages are not repeated. A watcher ther
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from quorate.base import limits
 from quorate.base.errors import Overloaded, StorageError
@@ -21,9 +21,7 @@ from quorate.base.keyspace import storage_key
 from quorate.dynamo.versions.record_types import Context, KeyName
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.consensus.messages import KeyChanged, WatchKey
-
-if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.node.context import NodeContext
 
 _KEPT_MS: Final = 5 * limits.WATCH_RENEWAL_MS
 """A replica drops a watch that was not renewed for this long."""
@@ -34,12 +32,12 @@ _Id = tuple[int, int]
 class Watches:
     """The watches that this node has opened."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
-        self._watchers = _Watchers(coordinator, self._on_changed)
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._watchers = _Watchers(node, self._on_changed)
         self._open: dict[int, _Watch] = {}
         self._last = 0
-        coordinator.peers.dispatch.register({WatchKey: self._watchers.on_watch, KeyChanged: self._on_changed})
+        node.peers.dispatch.register({WatchKey: self._watchers.on_watch, KeyChanged: self._on_changed})
 
     def open(self, key: KeyName, wake: Callable[[], None]) -> _Watch:
         self._last += 1
@@ -49,14 +47,14 @@ class Watches:
     def on_disconnected(self, member: int) -> None:
         """Wake the watches that `member` held. Their clients read again, and then watch at another replica."""
         for watch in [watch for watch in self._open.values() if watch.replica == member]:
-            self._coordinator.ports.scheduler.call_soon(watch.wake)
+            self._node.ports.scheduler.call_soon(watch.wake)
 
     def send(self, watch: _Watch, seen: Context | None, since_ms: int) -> None:
         """Renew a watch, or close it if `seen` is None."""
-        coordinator, (bucket, name) = self._coordinator, watch.key
-        partition, placement = coordinator.place(coordinator.view.bucket(bucket), bucket, name)
-        key = storage_key(partition, coordinator.view.bucket_epochs.live(bucket), name)
-        replica = 0 if seen is None else next(iter(coordinator.peers.in_order(placement.replicas)), 0)
+        node, (bucket, name) = self._node, watch.key
+        partition, placement = node.place(node.view.bucket(bucket), bucket, name)
+        key = storage_key(partition, node.view.bucket_epochs.live(bucket), name)
+        replica = 0 if seen is None else next(iter(node.peers.in_order(placement.replicas)), 0)
         if watch.replica != replica:
             self._send(watch.replica, WatchKey(watch.number, key))
         watch.replica = replica
@@ -65,10 +63,10 @@ class Watches:
             self._open.pop(watch.number, None)
 
     def _send(self, member: int, message: WatchKey) -> None:
-        if member == self._coordinator.ports.number:
+        if member == self._node.ports.number:
             self._watchers.on_watch(member, message, 0.0)
         elif member:
-            self._coordinator.peers.send(member, message)
+            self._node.peers.send(member, message)
 
     def _on_changed(self, member: int, message: KeyChanged, age_ms: float) -> None:
         watch = self._open.get(message.number)
@@ -103,9 +101,9 @@ class _Entry(NamedTuple):
 class _Watchers:
     """The watches that this node keeps as a replica."""
 
-    def __init__(self, coordinator: Coordinator, wake_here: Callable[[int, KeyChanged, float], None]) -> None:
-        self._coordinator = coordinator
-        self._ports = coordinator.ports
+    def __init__(self, node: NodeContext, wake_here: Callable[[int, KeyChanged, float], None]) -> None:
+        self._node = node
+        self._ports = node.ports
         self._wake_here = wake_here
         self._entries: dict[bytes, dict[_Id, _Entry]] = {}
         """Storage key → the watches on that key."""
@@ -114,7 +112,7 @@ class _Watchers:
         """Storage key → the watch that was woken last, until its node responds or times out."""
         self._due: set[bytes] = set()
         self._sweeps = False
-        registers = coordinator.storage.registers
+        registers = node.storage.registers
         registers.watched, registers.on_watched = self._entries, self._check_soon
 
     def on_watch(self, member: int, message: WatchKey, age_ms: float) -> None:
@@ -141,12 +139,12 @@ class _Watchers:
         wake."""
         if key in self._entries and key not in self._due:
             self._due.add(key)
-            self._coordinator.storage.commits.wait(False, self._check, key)
+            self._node.storage.commits.wait(False, self._check, key)
 
     def _check(self, key: bytes, written: bool) -> None:
         self._due.discard(key)
         try:
-            register = self._coordinator.storage.registers.held(key).register
+            register = self._node.storage.registers.held(key).register
         except (StorageError, Overloaded):
             return
         if register is None:
@@ -170,7 +168,7 @@ class _Watchers:
                 self._check_soon(key)
 
         self._turns[key] = watch
-        distance_ms = 4 * self._coordinator.peers.patience_ms(watch[:1])
+        distance_ms = 4 * self._node.peers.patience_ms(watch[:1])
         self._ports.scheduler.call_later(limits.WATCH_TURN_MS + distance_ms, on_time)
 
     def _wake(self, member: int, number: int) -> None:
@@ -178,7 +176,7 @@ class _Watchers:
         if member == self._ports.number:
             self._ports.scheduler.call_soon(lambda: self._wake_here(member, message, 0.0))
         else:
-            self._coordinator.peers.send(member, message)
+            self._node.peers.send(member, message)
 
     def _sweep_later(self) -> None:
         if self._entries and not self._sweeps:

@@ -16,7 +16,7 @@ from quorate.node.crdt.changes import ASSIGN, CLEAR, EXCHANGE, PATCH, adopts, is
 from quorate.node.leases.lease_table import takes_data
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.context import NodeContext
 
 _PATCHES_MAX: Final = 32
 """The most patches in one operation. Each copies the whole string while it holds the event loop."""
@@ -30,8 +30,8 @@ class WaitingRequest:
 
     __slots__ = (
         "_answered",
-        "_coordinator",
         "_id",
+        "_node",
         "begun",
         "ends_ms",
         "has_first_turn",
@@ -43,13 +43,11 @@ class WaitingRequest:
 
     reply_kinds: ClassVar[tuple[type, ...]] = ()
 
-    def __init__(
-        self, coordinator: Coordinator, request: Any, w: int, timeout_ms: int, reply: Callable[[Any], None]
-    ) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: NodeContext, request: Any, w: int, timeout_ms: int, reply: Callable[[Any], None]) -> None:
+        self._node = node
         self.request = request
         self.w = w
-        self.ends_ms = coordinator.ports.clock.monotonic_ms() + timeout_ms
+        self.ends_ms = node.ports.clock.monotonic_ms() + timeout_ms
         self.reply = reply
         self.outcome: Any = ()
         self.begun = False
@@ -63,24 +61,24 @@ class WaitingRequest:
         return self._answered
 
     def wait(self, timeout_ms: int) -> None:
-        self._id = self._coordinator.peers.requests.open(self, timeout_ms)
+        self._id = self._node.peers.requests.open(self, timeout_ms)
 
     def hold(self) -> None:
         """Keep the request, which has written nothing, waiting outside the queue: for `KeyQueues.resume`, or for a
         lease in the first region."""
         self.begun = False
         if not self._id:
-            self.wait(max(1, int(self.ends_ms - self._coordinator.ports.clock.monotonic_ms())))
+            self.wait(max(1, int(self.ends_ms - self._node.ports.clock.monotonic_ms())))
 
     def answer(self, result: Any) -> None:
         """Send the reply, unless the request has already timed out."""
         if not self._answered:
             self._answered = True
-            self._coordinator.peers.requests.close(self._id)
+            self._node.peers.requests.close(self._id)
             self.reply(result)
 
     def on_time(self) -> None:
-        load = self._coordinator.load
+        load = self._node.load
         if isinstance(self.request, GetRequest):
             self.answer(load.get_failed(Failure("unavailable", _TOO_LATE)))
         else:
@@ -102,11 +100,11 @@ class KeyQueues:
 
     def __init__(
         self,
-        coordinator: Coordinator,
+        node: NodeContext,
         begin: Callable[[bytes, list[WaitingRequest], Callable[[bytes], None]], None],
     ) -> None:
         """`begin(key, requests, done)` serves the requests, and calls `done(key)` once all are answered."""
-        self._coordinator = coordinator
+        self._node = node
         self._begin = begin
         self.waiting: dict[bytes, list[WaitingRequest]] = {}
         """For each storage key with a running operation, the requests that wait for it to end."""
@@ -121,7 +119,7 @@ class KeyQueues:
         has_first_turn: bool = False,
     ) -> None:
         """Serve the request now, or queue it if an operation is running for its key."""
-        one = WaitingRequest(self._coordinator, request, w, timeout_ms, reply)
+        one = WaitingRequest(self._node, request, w, timeout_ms, reply)
         one.has_first_turn = has_first_turn
         waiting = self.waiting.get(key)
         if waiting is None:
@@ -131,7 +129,7 @@ class KeyQueues:
             waiting.append(one)
             one.wait(timeout_ms)
         else:
-            reply(self._coordinator.load.put_failed(Failure("overloaded", _BUSY, [], 100)))
+            reply(self._node.load.put_failed(Failure("overloaded", _BUSY, [], 100)))
 
     def resume(self, key: bytes, requests: list[WaitingRequest]) -> None:
         """Put requests that were held at the front of the queue."""
@@ -157,7 +155,7 @@ class KeyQueues:
         """Fail the requests whose deadlines have passed. After a pause of this process, their timers may not have fired
         yet."""
         if waiting:
-            now_ms = self._coordinator.ports.clock.monotonic_ms()
+            now_ms = self._node.ports.clock.monotonic_ms()
             for one in [one for one in waiting if one.ends_ms < now_ms and not one.answered]:
                 one.on_time()
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.base.keyspace import split_storage_key
 from quorate.base.steps import Wait
@@ -25,10 +25,8 @@ from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.net.dispatch import Handler
 from quorate.net.messages import Status
 from quorate.node.batches.put_batches import BatchedPut, PutBatch
+from quorate.node.context import NodeContext
 from quorate.node.crdt.messages import ReadAfterPuts
-
-if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
 
 _TIME_SHARE: Final = 4
 """A wait takes at most a quarter of the time that the write has left."""
@@ -55,11 +53,11 @@ def _watched(callback: Callable[[Any], None], watcher: Callable[[], None]) -> _W
     return watched
 
 
-def _in_first_round(coordinator: Coordinator, key: bytes) -> list[PutOperation | BatchedPut]:
+def _in_first_round(node: NodeContext, key: bytes) -> list[PutOperation | BatchedPut]:
     """This node's puts of `key` that are in their first round. For a put in its second, this node already holds the
     result."""
     puts: list[PutOperation | BatchedPut] = []
-    for number, one in coordinator.peers.requests.pending.items():
+    for number, one in node.peers.requests.pending.items():
         if isinstance(one, PutOperation):
             if one.key == key and (one.waits or not one.decided):
                 puts.append(one)
@@ -70,9 +68,9 @@ def _in_first_round(coordinator: Coordinator, key: bytes) -> list[PutOperation |
     return [put for put in puts if put.flags & (FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS)]  # A DEL changes elements.
 
 
-def _after_own_puts(coordinator: Coordinator, key: bytes, limit_ms: int, then: Callable[[None], None]) -> None:
+def _after_own_puts(node: NodeContext, key: bytes, limit_ms: int, then: Callable[[None], None]) -> None:
     """Call `then` once: when this node's open puts of `key` have ended, or after `limit_ms`."""
-    puts = _in_first_round(coordinator, key)
+    puts = _in_first_round(node, key)
     left = len(puts)
 
     def end(count: int) -> None:
@@ -87,31 +85,31 @@ def _after_own_puts(coordinator: Coordinator, key: bytes, limit_ms: int, then: C
         if isinstance(put, PutOperation) and put.on_contested is not None:
             put.on_contested = _watched(put.on_contested, partial(end, 1))
     if puts:
-        coordinator.ports.scheduler.call_later(limit_ms, partial(end, left))
+        node.ports.scheduler.call_later(limit_ms, partial(end, left))
     else:
         then(None)
 
 
-def on_read(coordinator: Coordinator, read: Handler, member: int, message: ReadAfterPuts, age_ms: float) -> None:
+def on_read(node: NodeContext, read: Handler, member: int, message: ReadAfterPuts, age_ms: float) -> None:
     """Handle a `ReadAfterPuts`: wait for this node's open puts, then pass it to `read`, the replica's handler of
     `Read`."""
 
     def answer(_: None) -> None:
-        if split_storage_key(message.key)[0] in coordinator.bootstrap.held_back:
-            coordinator.peers.send(member, ReadReply(message.id, Status.NOT_READY))
+        if split_storage_key(message.key)[0] in node.bootstrap.held_back:
+            node.peers.send(member, ReadReply(message.id, Status.NOT_READY))
         else:
             read(member, Read(message.id, message.remaining_ms, message.ring_version, message.key, True), age_ms)
 
-    _after_own_puts(coordinator, message.key, message.remaining_ms, answer)
+    _after_own_puts(node, message.key, message.remaining_ms, answer)
 
 
-async def records_after(coordinator: Coordinator, key: bytes, writers: list[int], left_ms: int) -> list[bytes]:
+async def records_after(node: NodeContext, key: bytes, writers: list[int], left_ms: int) -> list[bytes]:
     """Wait for the open puts of the members `writers` to end, and return the records of the other replicas among
     them."""
-    peers, view = coordinator.peers, coordinator.view
-    limit_ms = max(1, min(int(coordinator.ports.options.retry_ms), left_ms // _TIME_SHARE))
+    peers, view = node.peers, node.view
+    limit_ms = max(1, min(int(node.ports.options.retry_ms), left_ms // _TIME_SHARE))
     if peers.own_number in writers:
-        await Wait[None](partial(_after_own_puts, coordinator, key, limit_ms))
+        await Wait[None](partial(_after_own_puts, node, key, limit_ms))
     asked = [one for one in view.placement_of(key).write_replicas if one in writers and one != peers.own_number]
     version = view.version
 
@@ -121,6 +119,6 @@ async def records_after(coordinator: Coordinator, key: bytes, writers: list[int]
     answers = await Wait[Answers](partial(ask, peers, filter(peers.usable, asked), question, limit_ms))
     bodies = []
     for member, answer in answers.items():
-        if answer.status == Status.OK and await coordinator.storage.pages.fetched(member, key, answer.body):
+        if answer.status == Status.OK and await node.storage.pages.fetched(member, key, answer.body):
             bodies.append(answer.body)
     return bodies if view.version == version else []

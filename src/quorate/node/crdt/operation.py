@@ -77,7 +77,7 @@ from quorate.node.tombstones.witnesses import Witnesses
 from quorate.storage.commit_queue import no_waiter
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 _BROKEN: Final = "an internal error has ended the write; the log has more"
 _MISSED: Final = "the write is stored, but this node had missed other writes of the key, so its result is unknown"
@@ -92,7 +92,6 @@ class ElementOperation:
 
     __slots__ = (
         "_changes",
-        "_coordinator",
         "_done",
         "_drains",
         "_ends_ms",
@@ -102,6 +101,7 @@ class ElementOperation:
         "_key",
         "_lacks_majority",
         "_lasting",
+        "_node",
         "_pages",
         "_push",
         "_put_waits",
@@ -115,15 +115,13 @@ class ElementOperation:
         "_usual_coordinator",
     )
 
-    def __init__(
-        self, coordinator: Coordinator, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]
-    ) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: Router, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
+        self._node = node
         self._key = key
         self._requests = requests
         self._changes: list[tuple[Change, ...]] = [one.request.changes for one in requests]
         self._done = done
-        self._pages = coordinator.storage.pages.of(key)
+        self._pages = node.storage.pages.of(key)
         self._pages.selections = {}
         self._push: PagesPush | None = None
         self._ends_ms = requests[0].ends_ms
@@ -161,36 +159,36 @@ class ElementOperation:
             raise
 
     def _start(self) -> None:
-        coordinator, key = self._coordinator, self._key
+        node, key = self._node, self._key
         partition, name, _ = split_storage_key(key)
-        bucket = coordinator.view.bucket(name)
+        bucket = node.view.bucket(name)
         if bucket.serialised:  # Since a moment ago.
             self._fail(Failure("unavailable", WITHOUT_CONFLICTS))
             return
-        if coordinator.view.has_bucket_epochs and coordinator.live_buckets.ends(key, self._requests):
+        if node.view.has_bucket_epochs and node.live_buckets.ends(key, self._requests):
             self._fail(Failure("unavailable", RETIRED))
             return
         placement = bucket.placements[partition]
         strict = bucket.is_strict(placement) or any(one.request.strict for one in self._requests)
-        plan = coordinator.plan(bucket, placement, self._w(), strict)
+        plan = node.plan(bucket, placement, self._w(), strict)
         if not isinstance(plan, PutPlan):
             self._fail(plan)
         elif not self._awaits_turn():
             self._apply(bucket, placement, plan, strict)
 
     def _apply(self, bucket: BucketView, placement: Placement, plan: PutPlan, strict: bool) -> None:
-        coordinator, key = self._coordinator, self._key
+        node, key = self._node, self._key
         has_read = self._settled or self._read_failure is not None
-        is_first = placement.replicas[0] == coordinator.ports.number
-        self._usual_coordinator = 0 if is_first else coordinator.element_coordinator(placement)
+        is_first = placement.replicas[0] == node.ports.number
+        self._usual_coordinator = 0 if is_first else node.element_coordinator(placement)
         # After a failed read, the second round is the only way to learn what was missed.
         completes = need_no_read(self._changes, is_first or has_read)
-        if not has_read and (not completes or coordinator.bootstrap.may_lack_writes(key)):
+        if not has_read and (not completes or node.bootstrap.may_lack_writes(key)):
             self._read(bucket, placement)
             return
-        rules = rules_of(coordinator, bucket, placement)
+        rules = rules_of(node, bucket, placement)
         try:
-            found = self._with(coordinator.held(key, placement, plan), self._read_records)
+            found = self._with(node.held(key, placement, plan), self._read_records)
             if self._awaits_puts(found[0]) or (is_long(self._changes[0]) and self._rehearses(found, rules)):
                 return
             record, marker = self._completed(found, rules) if self._held else self._changed(found, rules, completes)
@@ -221,8 +219,8 @@ class ElementOperation:
 
     def _awaits_puts(self, record: Record | None) -> bool:
         """True if `record` may show a put between its rounds. The operation starts again when that put has ended."""
-        coordinator, key = self._coordinator, self._key
-        raced = coordinator.storage.arrivals.raced
+        node, key = self._node, self._key
+        raced = node.storage.arrivals.raced
         if key not in raced or record is None:
             return False
         if self._held or self._turn is not None or self._put_waits == OPEN_PUT_WAITS_MAX:
@@ -232,12 +230,12 @@ class ElementOperation:
         del raced[key]
         self._put_waits += 1
         writers = [member_of(actor) for actor in record.clock]
-        run(records_after(coordinator, key, writers, self._left_ms()), self._on_puts_ended)
+        run(records_after(node, key, writers, self._left_ms()), self._on_puts_ended)
         return True
 
     def _on_puts_ended(self, bodies: list[bytes]) -> None:
-        view, key = self._coordinator.view, self._key
-        records, bucket = self._coordinator.storage.records, view.bucket_of(key)
+        view, key = self._node.view, self._key
+        records, bucket = self._node.storage.records, view.bucket_of(key)
         try:
             for body in bodies:
                 if self._held:
@@ -271,7 +269,7 @@ class ElementOperation:
         if turn is None:
             if not any(map(takes_turn, self._changes)):
                 return False
-            turn = self._turn = Turn(self._coordinator, self._key, WRITE)
+            turn = self._turn = Turn(self._node, self._key, WRITE)
             self._reads_all = any(map(is_conditional, self._changes))
         elif self._held or not turn.is_stale():
             return False
@@ -281,34 +279,34 @@ class ElementOperation:
         return True
 
     def _on_turn(self) -> None:
-        coordinator, key, turn = self._coordinator, self._key, self._turn
+        node, key, turn = self._node, self._key, self._turn
         if turn is None or not self._requests:
             return
         if turn.is_held:
-            r = max(coordinator.view.bucket_of(key).properties.r_before_write, self._w(), self._all_replicas())
+            r = max(node.view.bucket_of(key).properties.r_before_write, self._w(), self._all_replicas())
             self._lasting = turn.agreed_digest(r)
             self._settled = self._lasting != NO_PREVIOUS
             self.start()
         elif turn.refusal is not None:
-            if self._go_on_after(refusal_of_turn(coordinator, self._requests, turn.refusal)):
+            if self._go_on_after(refusal_of_turn(node, self._requests, turn.refusal)):
                 self.start()
-        elif self._go_on_without_majority() and self._go_on_after(refusal_of_edits(coordinator, key, self._requests)):
+        elif self._go_on_without_majority() and self._go_on_after(refusal_of_edits(node, key, self._requests)):
             self.start()
 
     def _go_on_without_majority(self) -> bool:
         """Returns whether any request is left."""
         self._lacks_majority = True
-        return self._go_on_after(refusal_of_takes(self._coordinator, self._key, self._requests))
+        return self._go_on_after(refusal_of_takes(self._node, self._key, self._requests))
 
     def _go_on_after(self, refusal: Refusal | None) -> bool:
         """Returns whether any request is left."""
         return refusal is None or self._go_on_without(refusal[0], refusal[1])
 
     def _go_on_without_drains(self, drains: list[WaitingRequest], placement: Placement) -> None:
-        coordinator, self._drains = self._coordinator, None
+        node, self._drains = self._node, None
         if self._lacks_majority:
-            failure = no_majority_to_take(coordinator, placement.replicas, is_drain=True)
-            if self._go_on_without(drains, coordinator.load.put_failed(failure)):
+            failure = no_majority_to_take(node, placement.replicas, is_drain=True)
+            if self._go_on_without(drains, node.load.put_failed(failure)):
                 self.start()
             return
         self._keep_only([one for one in self._requests if one not in drains])
@@ -318,7 +316,7 @@ class ElementOperation:
             self._done(self._key)
         for one in drains:
             if not one.answered:
-                coordinator.takes.add(self._key, one)
+                node.takes.add(self._key, one)
         if self._requests:
             self.start()
 
@@ -332,7 +330,7 @@ class ElementOperation:
         """How many replicas the read needs in order to find each put that is under way; 0: it need not."""
         if not (self._reads_all and self._has_turn()):
             return 0
-        return sum(map(self._coordinator.peers.usable, self._coordinator.view.placement_of(self._key).replicas))
+        return sum(map(self._node.peers.usable, self._node.view.placement_of(self._key).replicas))
 
     def _early_time(self) -> int:
         return self._turn.early_time() if self._turn is not None and any(map(is_conditional, self._changes)) else 0
@@ -356,19 +354,19 @@ class ElementOperation:
         """True if the long write is first worked out in steps. The operation then starts again. Raises `Overloaded`."""
         if self._held or self._rehearsals == REHEARSALS_MAX:
             return False
-        coordinator, pages, last = self._coordinator, self._pages, self._pages.rehearsal
+        node, pages, last = self._node, self._pages, self._pages.rehearsal
         record, marker, _ = found
-        new_versions, fanout = coordinator.storage.new_versions, coordinator.ports.options.page_fanout
+        new_versions, fanout = node.storage.new_versions, node.ports.options.page_fanout
         actor = new_versions.actor_of(record, marker, 0 if last is None else last.minted)[0]
         is_own = last is not None and last.event[0] == actor
         if last is not None and is_own and (last.builds_on(record) or adapts(pages, last, record, rules, fanout)):
             return False
         self._rehearsals += 1
-        now_ms = coordinator.ports.clock.wall_ms()
+        now_ms = node.ports.clock.wall_ms()
         event = (actor, new_versions.time_of_event(record, now_ms, self._early_time()), now_ms)
         rehearsal = IncrementalWrite(record, self._changes[0], event, False)
         rehearsal.minted = 0 if actor == marker else actor
-        rehearse(coordinator, pages, rehearsal, rules, self._requests[0], self._on_prepared)
+        rehearse(node, pages, rehearsal, rules, self._requests[0], self._on_prepared)
         return True
 
     def _on_prepared(self, failure: Failure | None) -> None:
@@ -398,11 +396,11 @@ class ElementOperation:
 
     def _on_error(self, error: StorageError | CallerError) -> None:
         if isinstance(error, LongSelection):
-            select(self._coordinator, error, self._ends_ms, self._on_prepared)
+            select(self._node, error, self._ends_ms, self._on_prepared)
         elif isinstance(error, CallerError):
             self._refuse(Failure("caller", str(error)))
         else:
-            self._coordinator.storage.pages.restore(error)
+            self._node.storage.pages.restore(error)
             self._fail(Failure("unavailable", f"this node's disk failed: {error}"))
 
     def _with(self, found: Previous, others: list[Record]) -> Previous:
@@ -411,8 +409,8 @@ class ElementOperation:
         for other in others:
             if record is None or not remembers(marker, record.clock, other.clock):
                 marker = 0
-            record = other if record is None else self._coordinator.storage.pages.synced(self._key, record, other)
-            if self._coordinator.view.bucket_of(self._key).last_write_wins:
+            record = other if record is None else self._node.storage.pages.synced(self._key, record, other)
+            if self._node.view.bucket_of(self._key).last_write_wins:
                 record = resolve_last_write_wins(record, True)
         return record, marker, digest
 
@@ -427,15 +425,15 @@ class ElementOperation:
         strict: bool,
     ) -> None:
         """Have W nodes store `record`. `replaced`: the digest of what this node holds."""
-        coordinator, key = self._coordinator, self._key
+        node, key = self._node, self._key
         body = encode_record(record)
-        coordinator.storage.decoded.remember(key, body, record)
+        node.storage.decoded.remember(key, body, record)
         if placement.coordinates:
-            coordinator.storage.note_endings(key, record)
+            node.storage.note_endings(key, record)
         home = 0 if placement.coordinates else plan.replicas_without_fallback.pop(0)
         needed = self._majority(placement)
         operation = PutOperation(
-            coordinator,
+            node,
             bucket,
             placement,
             plan,
@@ -447,25 +445,25 @@ class ElementOperation:
             self._left_ms(),
             strict,
             self._on_put,
-            home or coordinator.ports.number,
+            home or node.ports.number,
         )
         operation.edits, operation.push = () if is_paged(record) else self._edits(replaced, body), self._push
         operation.element_coordinator = self._usual_coordinator
         self._ask_for_missed_writes(operation)
         if not (strict or self._held):
             for one in self._requests:
-                found = coordinator.witnesses(one.request, bucket, placement, key, one.w)
+                found = node.witnesses(one.request, bucket, placement, key, one.w)
                 if found is not None and (operation.witnesses is None or found.needed > operation.witnesses.needed):
                     operation.witnesses = found
         if needed > 1 and (operation.witnesses is None or operation.witnesses.needed < needed):
-            operation.witnesses = Witnesses(coordinator, placement, key, needed)
+            operation.witnesses = Witnesses(node, placement, key, needed)
         self._offer_early_result(operation)
-        coordinator.store_and_send(operation, home, marker, replaced)
+        node.store_and_send(operation, home, marker, replaced)
 
     def _ask_for_missed_writes(self, operation: PutOperation) -> None:
         """After a read, only puts matter: one that ends without finding the new elements comes before them."""
         if not self._settled:
-            operation.uncertain_copies = int(self._coordinator.bootstrap.may_lack_writes(self._key))
+            operation.uncertain_copies = int(self._node.bootstrap.may_lack_writes(self._key))
         elif self._first is not None and not self._held and self._may_follow_puts():
             self._first.has_read, operation.is_raced = True, self._is_raced
         else:
@@ -484,7 +482,7 @@ class ElementOperation:
         """The members in this region whose puts `held` may show, and the first event has missed."""
         if self._first is None or not held.siblings or not self._may_follow_puts():
             return []
-        return [one for one in put_writers(held, self._first.sent.clock) if self._coordinator.view.is_near(one)]
+        return [one for one in put_writers(held, self._first.sent.clock) if self._node.view.is_near(one)]
 
     def _offer_early_result(self, operation: PutOperation) -> None:
         one = self._requests[0]
@@ -504,9 +502,9 @@ class ElementOperation:
         """What has changed since the record that this node still holds, if that is less than `body`."""
         if self._held or previous_digest == NO_PREVIOUS:
             return ()
-        if len(body) <= self._coordinator.ports.options.whole_record_bytes_max:
+        if len(body) <= self._node.ports.options.whole_record_bytes_max:
             return ()
-        stored = self._coordinator.storage.records.read(self._key)
+        stored = self._node.storage.records.read(self._key)
         return () if stored is None or stored[0] != previous_digest else edits_between(stored[2], body)
 
     def _changed(self, found: Previous, rules: Rules, completes: bool) -> tuple[Record | None, int]:
@@ -517,12 +515,12 @@ class ElementOperation:
         if self._handover is not None:
             self._handover.reset()
         elif self._turn is not None or any(map(is_of_move, self._changes)):
-            self._handover = Handover(self._coordinator, self._key, self._turn)
+            self._handover = Handover(self._node, self._key, self._turn)
         if self._removes_nothing(found[0]):
             return None, 0
         if not self._settled and self._read_failure is None and self._needs_read(found[0]):
             return None, 0
-        storage = self._coordinator.storage
+        storage = self._node.storage
         stored = None if found[2] == NO_PREVIOUS else storage.records.read(self._key)
         whole, marker = self._begin_write(found, rules, -1 if stored is None else len(stored[2]))
         write = whole.elements
@@ -534,7 +532,7 @@ class ElementOperation:
         if self._is_too_late(write.event.time):
             return None, marker
         if has_increments:
-            placement = self._coordinator.view.placement_of(self._key)
+            placement = self._node.view.placement_of(self._key)
             self._drains = barred_drains(placement, self._requests, self._lacks_majority)
         if self._drains:
             return None, marker
@@ -553,28 +551,28 @@ class ElementOperation:
         In a healthy cluster, a write that replaces elements reaches their coordinator before it is acknowledged. That
         does not hold for a key without elements, or after a failure.
         """
-        coordinator, peers = self._coordinator, self._coordinator.peers
-        if record is not None and len(record.siblings) > 1 and coordinator.late_attempts.must_ask(self._key, record):
+        node, peers = self._node, self._node.peers
+        if record is not None and len(record.siblings) > 1 and node.late_attempts.must_ask(self._key, record):
             return True
         if self._changes[0] == DELETE:
             return is_paged(record)  # A second round would have to read every page.
         if not peers.steady_since:
-            peers.steady_since = coordinator.storage.new_versions.time_after(0)
+            peers.steady_since = node.storage.new_versions.time_after(0)
         writer = last_writer(record, peers.steady_since)
         if not writer or self._usual_coordinator:
             return True
-        return writer != peers.own_number and coordinator.view.is_near(writer)
+        return writer != peers.own_number and node.view.is_near(writer)
 
     def _begin_write(self, found: Previous, rules: Rules, size_bytes: int = -1) -> tuple[RecordWrite, int]:
-        coordinator = self._coordinator
-        paging = (self._pages, coordinator.ports.options.page_fanout)
-        return coordinator.storage.new_versions.change_elements(
+        node = self._node
+        paging = (self._pages, node.ports.options.page_fanout)
+        return node.storage.new_versions.change_elements(
             found, self._changes, rules, paging, size_bytes, self._early_time()
         )
 
     def _with_stored_pages(self, record: Record) -> Record:
         has_pages = is_paged(record) or bool(self._pages.shown)
-        self._push = self._coordinator.storage.pages.commit(self._pages, record) if has_pages else None
+        self._push = self._node.storage.pages.commit(self._pages, record) if has_pages else None
         return record
 
     def _completed(self, found: Previous, rules: Rules) -> tuple[Record | None, int]:
@@ -582,16 +580,14 @@ class ElementOperation:
         first = self._first
         if first is None:
             return None, 0
-        view = self._coordinator.view
+        view = self._node.view
         first.rivals = [member for member in view.other_numbers if not view.is_near(member)]
         known = self._with(found, [first.sent, *self._held])
         records, excerpt = [known[0] or first.sent, first.built_on, first.sent, *self._held], None
         shown = records
         if any(map(is_paged, records)):
             changes = [change for changes in self._changes for change in changes]
-            excerpt = PartialRecord(
-                self._pages, records, changes, ACTOR_MAX, self._coordinator.ports.clock.wall_ms(), rules
-            )
+            excerpt = PartialRecord(self._pages, records, changes, ACTOR_MAX, self._node.ports.clock.wall_ms(), rules)
             shown = excerpt.records
         write, marker = self._begin_write((shown[0], known[1], known[2]), rules)
         first.built_on, first.sent = shown[1], shown[2]
@@ -636,7 +632,7 @@ class ElementOperation:
 
     def _on_contested(self, contested: list[Conflict]) -> None:
         """W nodes hold it, and some of them knew more than this node did."""
-        self._coordinator.ports.count("cell_writes_in_two_rounds")
+        self._node.ports.count("cell_writes_in_two_rounds")
         try:
             self._held = [record_of_peer(message.held) for message in contested]
         except PeerError as error:
@@ -644,7 +640,7 @@ class ElementOperation:
             return
         self._settled = True
         if writers := [one for held in self._held for one in self._missed_put_writers(held)]:
-            run(records_after(self._coordinator, self._key, writers, self._left_ms()), self._on_puts_ended)
+            run(records_after(self._node, self._key, writers, self._left_ms()), self._on_puts_ended)
         else:
             self.start()
 
@@ -654,11 +650,11 @@ class ElementOperation:
         r = max(bucket.properties.r_before_write, w, self._majority(placement), self._all_replicas())
         r = min(r + (not placement.coordinates), bucket.n)
         # If the read needs more nodes than the write, it leaves time for a write without it.
-        get = GetOperation(self._coordinator, bucket, placement, self._key, r, -(-left_ms // 2) if r > w else left_ms)
+        get = GetOperation(self._node, bucket, placement, self._key, r, -(-left_ms // 2) if r > w else left_ms)
         get.start(lambda result: self._on_read(get, result))
 
     def _on_read(self, get: GetOperation, result: GetResult | Failure) -> None:
-        coordinator = self._coordinator
+        node = self._node
         if isinstance(result, Failure):
             if result.kind != "unavailable" or self._left_ms() <= 1:
                 self._fail(result)
@@ -674,7 +670,7 @@ class ElementOperation:
                 return
             if not self._go_on_without_majority():
                 return
-        elif coordinator.view.version == get.version:
+        elif node.view.version == get.version:
             self._settled = True
             sides, knowing = [get.placement.replicas], [one for one in get.answers if one not in get.unknowing]
             if self._turn is not None and self._turn.is_held and not are_majorities(sides, get.answers):
@@ -687,7 +683,7 @@ class ElementOperation:
             self._fail(Failure("unavailable", _RING_CHANGED))
             return
         try:
-            if coordinator.view.version == get.version:
+            if node.view.version == get.version:
                 self._keep([get.merged] if get.merged else list(get.bodies.values()), get)
         except (StorageError, PeerError) as error:
             self._fail(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
@@ -704,18 +700,18 @@ class ElementOperation:
 
     def _keep(self, bodies: list[bytes], get: GetOperation) -> None:
         """Take in the records that were read. Raises `StorageError`, `PeerError`."""
-        records = self._coordinator.storage.records
+        records = self._node.storage.records
         for body in filter(None, bodies):
             if not get.placement.coordinates:
                 self._read_records.append(record_of_peer(body))
-            elif get.answers.get(self._coordinator.ports.number) != get.digest or not get.merged:
+            elif get.answers.get(self._node.ports.number) != get.digest or not get.merged:
                 records.merge(self._key, body, get.bucket.last_write_wins, False, no_waiter, None)
 
     def _left_ms(self) -> int:
-        return max(1, int(self._ends_ms - self._coordinator.ports.clock.monotonic_ms()))
+        return max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms()))
 
     def _answer(self, result: PutResult) -> None:
-        self._coordinator.load.measures.puts["ok"] += len(self._requests) - 1
+        self._node.load.measures.puts["ok"] += len(self._requests) - 1
         if self._handover is None:
             self._end_turn(result)
         else:

@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
 
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS, Rules
-
-if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.node.context import NodeContext
 
 
-def rules_of(coordinator: Coordinator, bucket: BucketView, placement: Placement) -> Rules:
-    peers = coordinator.peers
+def rules_of(node: NodeContext, bucket: BucketView, placement: Placement) -> Rules:
+    peers = node.peers
     rules = Rules(bucket.ttl_ms)
     rules.apart_since_ms = peers.apart_since_ms(placement.all_replicas, EXPIRED_KEPT_MS)
     if rules.apart_since_ms:
-        rules.losses = partial(peers.losses.affecting, placement.all_replicas, coordinator.ports.clock.monotonic_ms())
+        rules.losses = partial(peers.losses.affecting, placement.all_replicas, node.ports.clock.monotonic_ms())
     rules.misses_member = bool(peers.disconnected or peers.detector.suspects)
     rules.has_other_regions, rules.lost_contact_ms = bool(placement.far), peers.lost_contact_ms
     rules.last_write_wins, rules.contact_changed_ms = bucket.last_write_wins, peers.contact_changed_ms

@@ -7,7 +7,7 @@ round trip between regions. A change that may have arrived is not repeated: its 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from msgspec.structs import replace
 
@@ -16,11 +16,9 @@ from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
+from quorate.node.context import NodeContext
 from quorate.node.expiry.messages import ForwardExpiry
 from quorate.node.store import ExpiryRequest, ExpiryResult
-
-if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
 
 
 class ExpiryForward:
@@ -30,36 +28,36 @@ class ExpiryForward:
 
     def __init__(
         self,
-        coordinator: Coordinator,
+        node: NodeContext,
         request: ExpiryRequest,
         replicas: tuple[int, ...],
         reply: Callable[[ExpiryResult | Failure], None],
     ) -> None:
-        self._coordinator = coordinator
+        self._node = node
         self._request = replace(request, timeout_ms=0)
         self._replicas = replicas
-        self._candidates = list(filter(coordinator.peers.usable, coordinator.peers.in_order(replicas)))
+        self._candidates = list(filter(node.peers.usable, node.peers.in_order(replicas)))
         self._reply = reply
         self._id = self._target = 0
         self._sent_ms = self._ends_ms = 0.0
 
     def start(self, timeout_ms: int) -> None:
-        coordinator, peers = self._coordinator, self._coordinator.peers
-        self._ends_ms = coordinator.ports.clock.monotonic_ms() + timeout_ms
+        node, peers = self._node, self._node.peers
+        self._ends_ms = node.ports.clock.monotonic_ms() + timeout_ms
         self._id = peers.requests.open(self, timeout_ms)
-        coordinator.load.in_flight += 1
+        node.load.in_flight += 1
         self._ask_next(peers.failure("unavailable", "no replica of this key could be reached", list(self._replicas)))
 
     def _ask_next(self, failure: Failure) -> None:
-        coordinator = self._coordinator
-        self._sent_ms = coordinator.ports.clock.monotonic_ms()
+        node = self._node
+        self._sent_ms = node.ports.clock.monotonic_ms()
         left_ms = int(self._ends_ms - self._sent_ms)
-        message = ForwardExpiry(self._id, left_ms, coordinator.view.version, self._request)
+        message = ForwardExpiry(self._id, left_ms, node.view.version, self._request)
         while self._candidates and left_ms > 0:
             self._target = self._candidates.pop(0)
-            if coordinator.peers.send(self._target, message):
+            if node.peers.send(self._target, message):
                 return
-        self._finish(coordinator.load.put_failed(failure))
+        self._finish(node.load.put_failed(failure))
 
     def on_reply(self, member: int, message: ForwardReply) -> None:
         if member != self._target:
@@ -67,7 +65,7 @@ class ExpiryForward:
         result = message.result
         if isinstance(result, PutResult):
             raise PeerError("the answer to a LifetimeRequest was a PutResult")
-        self._coordinator.peers.detector.on_result(member)
+        self._node.peers.detector.on_result(member)
         if isinstance(result, GetResult):
             self._finish(ExpiryResult(result.siblings, result.collection))
         elif result.kind in ("unavailable", "stale"):
@@ -86,24 +84,22 @@ class ExpiryForward:
         pass
 
     def on_time(self) -> None:
-        now_ms = self._coordinator.ports.clock.monotonic_ms()
-        self._coordinator.peers.detector.on_timeout(self._target, now_ms - self._sent_ms, now_ms)
+        now_ms = self._node.ports.clock.monotonic_ms()
+        self._node.peers.detector.on_timeout(self._target, now_ms - self._sent_ms, now_ms)
         self._give_up()
 
     def _give_up(self) -> None:
-        why = f"the write was handed to {self._coordinator.peers.names([self._target])[0]}, which did not answer"
-        self._finish(self._coordinator.load.put_failed(Failure("unknown", why)))
+        why = f"the write was handed to {self._node.peers.names([self._target])[0]}, which did not answer"
+        self._finish(self._node.load.put_failed(Failure("unknown", why)))
 
     def _finish(self, result: ExpiryResult | Failure) -> None:
-        self._coordinator.load.in_flight -= 1
-        self._coordinator.peers.requests.close(self._id)
+        self._node.load.in_flight -= 1
+        self._node.peers.requests.close(self._id)
         self._reply(result)
 
 
-def serve_forwarded(
-    coordinator: Coordinator, request: ExpiryRequest, remaining_ms: int, reply: Callable[[Any], None]
-) -> None:
+def serve_forwarded(node: NodeContext, request: ExpiryRequest, remaining_ms: int, reply: Callable[[Any], None]) -> None:
     def done(result: ExpiryResult | Failure) -> None:
         reply(result if isinstance(result, Failure) else GetResult(EMPTY_CONTEXT, result.siblings, result.collection))
 
-    coordinator.change_expiry(replace(request, timeout_ms=remaining_ms), done)
+    node.change_expiry(replace(request, timeout_ms=remaining_ms), done)

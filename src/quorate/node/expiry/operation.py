@@ -41,7 +41,7 @@ from quorate.node.leases.leases import OVERTAKEN, Turn
 from quorate.node.store import ExpiryRequest, ExpiryResult
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 ExpiryReply = Callable[[ExpiryResult | Failure], None]
 
@@ -51,54 +51,54 @@ TOO_LATE: Final = "the ring changed while the lifetime was being changed, and no
 class ExpiryOperation:
     """A change in flight. The read and the write in it are requests of their own, with what is left of the time."""
 
-    __slots__ = ("_coordinator", "_ends_ms", "_on_result", "_request", "_result", "_turn")
+    __slots__ = ("_ends_ms", "_node", "_on_result", "_request", "_result", "_turn")
 
-    def __init__(self, coordinator: Coordinator, request: ExpiryRequest, timeout_ms: int, reply: ExpiryReply) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: Router, request: ExpiryRequest, timeout_ms: int, reply: ExpiryReply) -> None:
+        self._node = node
         self._request = request
-        self._ends_ms = coordinator.ports.clock.monotonic_ms() + timeout_ms
+        self._ends_ms = node.ports.clock.monotonic_ms() + timeout_ms
         self._on_result = reply
         self._turn: Turn | None = None
         self._result = ExpiryResult([])
 
     def start(self) -> None:
-        coordinator, request = self._coordinator, self._request
-        bucket = coordinator.view.bucket(request.bucket)
-        partition, placement = coordinator.place(bucket, request.bucket, request.key)
+        node, request = self._node, self._request
+        bucket = node.view.bucket(request.bucket)
+        partition, placement = node.place(bucket, request.bucket, request.key)
         key = storage_key(partition, request.bucket, request.key)
         self._release()
-        if coordinator.view.is_retired(key):
-            coordinator.change_expiry(replace(request, timeout_ms=self._left_ms()), self._reply)
+        if node.view.is_retired(key):
+            node.change_expiry(replace(request, timeout_ms=self._left_ms()), self._reply)
             return
-        if coordinator.view.is_near(placement.replicas[0]):
-            self._turn = Turn(coordinator, key, LIFETIME)
+        if node.view.is_near(placement.replicas[0]):
+            self._turn = Turn(node, key, LIFETIME)
             self._turn.take(self._left_ms(), lambda: self._read(key))
         else:
-            ExpiryForward(coordinator, request, placement.replicas, self._reply).start(self._left_ms())
+            ExpiryForward(node, request, placement.replicas, self._reply).start(self._left_ms())
 
     def _read(self, key: bytes) -> None:
-        coordinator, turn = self._coordinator, self._turn
+        node, turn = self._node, self._turn
         if turn is not None and turn.refusal is not None:
-            self._reply(coordinator.load.put_failed(turn.refusal))
+            self._reply(node.load.put_failed(turn.refusal))
             return
-        bucket = coordinator.view.bucket_of(key)
-        if bucket.serialised or coordinator.view.is_retired(key):  # Since it began to wait.
+        bucket = node.view.bucket_of(key)
+        if bucket.serialised or node.view.is_retired(key):  # Since it began to wait.
             self._release()
-            coordinator.change_expiry(replace(self._request, timeout_ms=self._left_ms()), self._on_result)
+            node.change_expiry(replace(self._request, timeout_ms=self._left_ms()), self._on_result)
             return
         placement = bucket.placement_of(key)
         # A node without a replica only knows what it keeps for others.
         r = bucket.properties.r_before_write + (not placement.coordinates)
         if turn is not None and turn.agreed_digest(r) != NO_PREVIOUS:
             r = 1
-        get = GetOperation(coordinator, bucket, placement, key, r, self._left_ms())
+        get = GetOperation(node, bucket, placement, key, r, self._left_ms())
         get.needed_for_absence = min(r, bucket.properties.r_before_write)
         get.start(lambda result: self._on_read(get, bucket, placement, result))
 
     def _on_read(
         self, get: GetOperation, bucket: BucketView, placement: Placement, result: GetResult | Failure
     ) -> None:
-        coordinator = self._coordinator
+        node = self._node
         if isinstance(result, Failure):
             self._reply(result)
             return
@@ -110,14 +110,14 @@ class ExpiryOperation:
             return
         only_fallbacks = all(one in get.unknowing for one in get.answers)
         if self._request.expiry_ms and only_fallbacks:
-            self._reply(coordinator.lacks_replica(placement))
+            self._reply(node.lacks_replica(placement))
             return
-        if not get.merged or coordinator.view.version != get.version:
+        if not get.merged or node.view.version != get.version:
             # The ring has moved on: what was read under the older one says where nothing belongs any more.
             if self._left_ms() > 1:
                 self.start()
             else:
-                self._reply(coordinator.load.put_failed(Failure("unavailable", TOO_LATE)))
+                self._reply(node.load.put_failed(Failure("unavailable", TOO_LATE)))
             return
         record = decode_record(get.merged)
         self._result = ExpiryResult(result.siblings, result.collection)
@@ -127,7 +127,7 @@ class ExpiryOperation:
             self._change_strings(get.key, bucket, placement, record)
 
     def _change_strings(self, key: bytes, bucket: BucketView, placement: Placement, record: Record) -> None:
-        now_ms = self._coordinator.ports.clock.wall_ms()
+        now_ms = self._node.ports.clock.wall_ms()
         changed = change_expiry(record, self._request.expiry_ms, now_ms, bucket.ttl_ms > 0)
         if changed is record:
             self._reply(self._result)
@@ -151,24 +151,24 @@ class ExpiryOperation:
                 self._reply(_as_found(self._result, result))
 
         put = PutRequest(request.bucket, request.key, changes=(change,), timeout_ms=self._left_ms())
-        self._coordinator.put(put, on_changed)
+        self._node.put(put, on_changed)
 
     def _write(self, bucket: BucketView, placement: Placement, key: bytes, body: bytes, result: PutResult) -> None:
-        coordinator = self._coordinator
+        node = self._node
         kept = (
             placement.stores
-            and not coordinator.read_only_mode.reason
-            and int.from_bytes(key[:2], "big") not in coordinator.bootstrap.held_back
+            and not node.read_only_mode.reason
+            and int.from_bytes(key[:2], "big") not in node.bootstrap.held_back
         )
         strict = bucket.is_strict(placement)
-        plan = plan_record(coordinator.peers, placement, strict, kept)
+        plan = plan_record(node.peers, placement, strict, kept)
         lacking = plan.lacks(bucket.needed(bucket.w, placement))
         if lacking > 0:
             message = f"a change of the lifetime needs {bucket.w} nodes and {bucket.w - lacking} can be reached"
-            self._reply(coordinator.load.put_failed(coordinator.peers.failure("unavailable", message, plan.unusable)))
+            self._reply(node.load.put_failed(node.peers.failure("unavailable", message, plan.unusable)))
             return
         operation = PutOperation(
-            coordinator,
+            node,
             bucket,
             placement,
             plan,
@@ -180,15 +180,15 @@ class ExpiryOperation:
             self._left_ms(),
             strict,
             self._on_written,
-            coordinator.ports.number if kept else 0,
+            node.ports.number if kept else 0,
         )
         if not kept:
             operation.on_written(True)
             operation.on_committed(False)
             return
         try:
-            coordinator.storage.records.merge(key, body, bucket.last_write_wins, False, _written, operation)
-            coordinator.storage.commits.wait(bucket.synced, _committed, operation)
+            node.storage.records.merge(key, body, bucket.last_write_wins, False, _written, operation)
+            node.storage.commits.wait(bucket.synced, _committed, operation)
         except StorageError as error:
             operation.refuse(Failure("unavailable", f"this node's disk failed: {error}"))
 
@@ -207,7 +207,7 @@ class ExpiryOperation:
             self._turn.release()
 
     def _left_ms(self) -> int:
-        return max(1, int(self._ends_ms - self._coordinator.ports.clock.monotonic_ms()))
+        return max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms()))
 
 
 def _as_found(read: ExpiryResult, written: PutResult) -> ExpiryResult:

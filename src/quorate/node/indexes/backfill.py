@@ -15,8 +15,8 @@ from quorate.base.errors import StorageError
 from quorate.base.keyspace import bucket_prefixes, prefix_end
 from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space, WriteOperation
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.net.waits import admission, pause, run
+from quorate.node.context import NodeContext
 from quorate.node.indexes.builds import BUILD_BYTES, DONE, ROWS, Build
 from quorate.node.indexes.entries import IndexEntries
 
@@ -31,9 +31,9 @@ RETRY_MS: Final = 5_000
 class Backfill:
     """A node's background task that builds indexes. It runs only while there is work."""
 
-    def __init__(self, coordinator: Coordinator, entries: IndexEntries) -> None:
-        self._ports = coordinator.ports
-        self._coordinator = coordinator
+    def __init__(self, node: NodeContext, entries: IndexEntries) -> None:
+        self._ports = node.ports
+        self._node = node
         self._entries = entries
         self._running = self._again = self._stopped = False
         entries.on_work = self.wake
@@ -74,7 +74,7 @@ class Backfill:
                         self._advance(build)
                 except StorageError as error:
                     log.error("cannot build index '%s' of bucket %r yet: %s", build.index.name, build.bucket, error)
-                    self._coordinator.storage.pages.restore(error)
+                    self._node.storage.pages.restore(error)
                     failed.append(build)
         try:
             return await self._remove_abandoned() and not failed
@@ -84,9 +84,9 @@ class Backfill:
 
     async def _admitted(self, records: int) -> bool:
         """Wait until the rate limit admits this many records. Returns False if this node must not write."""
-        await admission(self._ports, self._coordinator.load.background, max(1, records // RECORDS_PER_OPERATION))
+        await admission(self._ports, self._node.load.background, max(1, records // RECORDS_PER_OPERATION))
         await pause(self._ports, 0)
-        return not self._stopped and not self._coordinator.read_only_mode.reason
+        return not self._stopped and not self._node.read_only_mode.reason
 
     def _advance(self, build: Build) -> None:
         batch: list[WriteOperation] = []
@@ -105,7 +105,7 @@ class Backfill:
     def _walk(self, build: Build) -> Iterator[tuple[bytes, bytes | None]]:
         """Yield the bucket's records from the build's position on. Each partition begins with a pair that has no
         record, so that empty partitions count as work too."""
-        partitions = self._coordinator.view.ring.partitions
+        partitions = self._node.view.ring.partitions
         for partition in range(build.partitions_done(partitions), partitions):
             yield max(build.position, partition.to_bytes(2, "big")), None
             for prefix in bucket_prefixes(partition, build.bucket):

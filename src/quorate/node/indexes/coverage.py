@@ -7,17 +7,15 @@ from collections.abc import Iterable
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.gossip.gather import Answers
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.replica import Replica
+from quorate.node.context import NodeContext
 from quorate.node.indexes.builds import Build
 
 
-def complete(
-    coordinator: Coordinator, replica: Replica, build: Build, stored: bytes, asked: Iterable[int]
-) -> list[int]:
+def complete(node: NodeContext, replica: Replica, build: Build, stored: bytes, asked: Iterable[int]) -> list[int]:
     """The partitions in `asked` for which this replica has all records of a stored bucket, and has indexed them."""
-    bucket, bootstrap = coordinator.view.bucket(stored), coordinator.bootstrap
-    placements, done = bucket.placements, build.partitions_done(coordinator.view.ring.partitions)
+    bucket, bootstrap = node.view.bucket(stored), node.bootstrap
+    placements, done = bucket.placements, build.partitions_done(node.view.ring.partitions)
 
     def may_lack(partition: int) -> bool:
         return bootstrap.may_lack_keys(partition, bucket.scheme) or replica.abstains(partition, stored)
@@ -28,18 +26,18 @@ def complete(
     if filled is not None and may_lack(filled):
         return []
     lacking = set(filter(may_lack, bootstrap.partitions))
-    for partition, name, _ in map(split_storage_key, coordinator.storage.trees.damaged_keys()):
+    for partition, name, _ in map(split_storage_key, node.storage.trees.damaged_keys()):
         if name == stored and placements[partition].others:
             lacking.add(partition)
     return [partition for partition in found if partition not in lacking] if lacking else found
 
 
 def uncovered(
-    coordinator: Coordinator, name: bytes, wanted: range, answers: Answers, building: str, needs_all: bool = False
+    node: NodeContext, name: bytes, wanted: range, answers: Answers, building: str, needs_all: bool = False
 ) -> Failure | None:
     """The failure to report if too few replicas have answered for some partition, or else None. `building` is its
     message if the cause is an unfinished backfill."""
-    bucket = coordinator.view.bucket(name)
+    bucket = node.view.bucket(name)
     listed = {member: set(answer.partitions) for member, answer in answers.items()}
     for partition in wanted:
         replicas = bucket.placements[partition].replicas
@@ -47,7 +45,5 @@ def uncovered(
         if missing and (needs_all or len(replicas) - len(missing) < bucket.r):
             if any(member in answers and answers[member].building for member in missing):
                 return Failure("unavailable", building)
-            return coordinator.peers.failure(
-                "unavailable", f"too few replicas of partition {partition} answer", missing
-            )
+            return node.peers.failure("unavailable", f"too few replicas of partition {partition} answer", missing)
     return None

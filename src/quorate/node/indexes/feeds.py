@@ -16,10 +16,10 @@ from quorate.base.failure import Failure
 from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.replica import Replica
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause, run
+from quorate.node.context import NodeContext
 from quorate.node.indexes.backfill import RECORDS_PER_OPERATION, RETRY_MS
 from quorate.node.indexes.coverage import complete, uncovered
 from quorate.node.indexes.entries import IndexEntries
@@ -36,11 +36,11 @@ BUILDING: Final = "the change feed is still listing the bucket's keys; `quorate 
 class Feeds:
     """A node's part in change feeds: it asks the other members for their lists, and answers their requests."""
 
-    def __init__(self, coordinator: Coordinator, replica: Replica, entries: IndexEntries) -> None:
-        self._coordinator = coordinator
-        self._ports = coordinator.ports
-        self._view = coordinator.view
-        self._peers = coordinator.peers
+    def __init__(self, node: NodeContext, replica: Replica, entries: IndexEntries) -> None:
+        self._node = node
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
         self._replica = replica
         self._entries = entries
         self._running = self._stopped = False
@@ -52,7 +52,7 @@ class Feeds:
             text = f"the cursor is too old: deletes are kept for {grace_ms // 1000} seconds (grace)"
             return Failure("caller", f"{text}. {START_AGAIN}")
         answers = await Wait[Answers](lambda resume: self._ask(request, resume))
-        failure = uncovered(self._coordinator, request.bucket, range(self._view.ring.partitions), answers, BUILDING)
+        failure = uncovered(self._node, request.bucket, range(self._view.ring.partitions), answers, BUILDING)
         return failure or {
             member: FeedList(answer.entries, answer.end, answer.more and bool(answer.entries))
             for member, answer in sorted(answers.items())
@@ -77,16 +77,16 @@ class Feeds:
         self._ports.transport.send(member, self._answer(message))
 
     def _answer(self, question: FeedAsk) -> FeedReply:
-        coordinator, feed = self._coordinator, self._entries.builds.get(question.feed)
-        coordinator.storage.commits.flush()
-        if not isinstance(feed, Feed) or not self._view.serves or coordinator.read_only_mode.broken:
+        node, feed = self._node, self._entries.builds.get(question.feed)
+        node.storage.commits.flush()
+        if not isinstance(feed, Feed) or not self._view.serves or node.read_only_mode.broken:
             return FeedReply(question.id, Status.NOT_READY)
         try:
             listed = feed.listed(question.bucket, question.after, question.limit)
         except StorageError:
             return FeedReply(question.id, Status.FENCED)
         count = self._view.ring.partitions
-        partitions = complete(coordinator, self._replica, feed, question.bucket, range(count))
+        partitions = complete(node, self._replica, feed, question.bucket, range(count))
         is_building = feed.partitions_done(count) < count
         return FeedReply(question.id, Status.OK, partitions, list(listed.entries), listed.end, listed.more, is_building)
 
@@ -115,13 +115,13 @@ class Feeds:
                         log.error("cannot list the expired keys of bucket %r: %s", feed.bucket, error)
                         feed.due_ms, wait_ms = 0, RETRY_MS
                         break
-                    await admission(self._ports, self._coordinator.load.background, 1 + count // RECORDS_PER_OPERATION)
+                    await admission(self._ports, self._node.load.background, 1 + count // RECORDS_PER_OPERATION)
                     wait_ms = 0 if count else wait_ms
         self._running = False
 
     def _may_write(self, feed: Feed) -> bool:
         is_declared = self._entries.builds.get(feed.index.id) is feed
-        return is_declared and not self._stopped and not self._coordinator.read_only_mode.reason
+        return is_declared and not self._stopped and not self._node.read_only_mode.reason
 
     def _fire(self, feed: Feed) -> int:
         """Update the entries of some keys whose timers are due, and return their number. Raises `StorageError`."""

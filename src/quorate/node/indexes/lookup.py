@@ -16,10 +16,10 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, SLOTS
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.replica import Replica
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause
+from quorate.node.context import NodeContext
 from quorate.node.indexes.coverage import complete, uncovered
 from quorate.node.indexes.entries import IndexEntries
 from quorate.node.indexes.messages import IndexAsk, IndexReply
@@ -37,11 +37,11 @@ BUILDING: Final = "the index is still being built; `quorate index list` shows it
 class Lookup:
     """Asks the replicas for the entries of an index, and answers such requests from other nodes."""
 
-    def __init__(self, coordinator: Coordinator, replica: Replica, rings: CurrentRing, entries: IndexEntries) -> None:
-        self._coordinator = coordinator
-        self._ports = coordinator.ports
-        self._view = coordinator.view
-        self._peers = coordinator.peers
+    def __init__(self, node: NodeContext, replica: Replica, rings: CurrentRing, entries: IndexEntries) -> None:
+        self._node = node
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
         self._replica = replica
         self._rings = rings
         self._entries = entries
@@ -57,7 +57,7 @@ class Lookup:
             # Wait at most half of the remaining time, because the caller needs the rest to read the keys.
             answers = await self._ask(request, max(1, int(ends_ms - clock.monotonic_ms()) // 2))
             wanted, needs_all = self._partitions(request), request.slot is not None
-            failure = uncovered(self._coordinator, request.bucket, wanted, answers, BUILDING, needs_all)
+            failure = uncovered(self._node, request.bucket, wanted, answers, BUILDING, needs_all)
             if failure is None and version == self._view.version:
                 lists = [(answer.entries, answer.upto) for answer in answers.values()]
                 return merged(lists, request.span, request.limit)
@@ -111,12 +111,12 @@ class Lookup:
 
     def _answer(self, question: IndexAsk) -> IndexReply:
         build, count = self._entries.builds.get(question.index), self._view.ring.partitions
-        if build is None or not self._view.serves or self._coordinator.read_only_mode.broken:
+        if build is None or not self._view.serves or self._node.read_only_mode.broken:
             return IndexReply(question.id, Status.NOT_READY)
         try:
             # Flush first, because a failure to index a record moves the backfill back.
-            self._coordinator.storage.commits.flush()
-            partitions = complete(self._coordinator, self._replica, build, question.bucket, question.partitions)
+            self._node.storage.commits.flush()
+            partitions = complete(self._node, self._replica, build, question.bucket, question.partitions)
             entries, upto = self._entries.listed(build, question.bucket, set(partitions), question.span, question.limit)
         except StorageError:
             return IndexReply(question.id, Status.FENCED)

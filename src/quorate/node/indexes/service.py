@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.net.waits import answers, run
 from quorate.node.buckets.bucket_changes import known_everywhere
+from quorate.node.context import NodeContext
 from quorate.node.indexes.backfill import Backfill
 from quorate.node.indexes.declarations import FEED, Index, IndexChange, changed, feed_in
 from quorate.node.indexes.entries import IndexEntries
@@ -36,22 +36,22 @@ class IndexService:
 
     def __init__(
         self,
-        coordinator: Coordinator,
+        node: NodeContext,
         replica: Replica,
         rings: CurrentRing,
         decisions: RingDecisions,
         on_disk_failed: Callable[[StorageError], None],
     ) -> None:
-        self._ports = coordinator.ports
-        self._view = coordinator.view
-        self._peers = coordinator.peers
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
         self._rings = rings
         self._decisions = decisions
         self._on_disk_failed = on_disk_failed
-        self._entries = IndexEntries(self._ports, self._view, coordinator.storage, on_disk_failed)
-        self._lookup = Lookup(coordinator, replica, rings, self._entries)
-        self._feeds = Feeds(coordinator, replica, self._entries)
-        self.backfill = Backfill(coordinator, self._entries)
+        self._entries = IndexEntries(self._ports, self._view, node.storage, on_disk_failed)
+        self._lookup = Lookup(node, replica, rings, self._entries)
+        self._feeds = Feeds(node, replica, self._entries)
+        self.backfill = Backfill(node, self._entries)
         dispatch = self._peers.dispatch
         dispatch.register({IndexProgressAsk: self._on_progress_ask, IndexProgressReply: dispatch.on_reply})
 

@@ -4,19 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.dynamo.gossip.gather import Answers
 from quorate.dynamo.ring.buckets import majority
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, answers_until
+from quorate.node.context import NodeContext
 from quorate.node.leases.leases import are_majorities
 from quorate.node.leases.messages import ReceiptsAsk, ReceiptsReply, ReceiptsWrite
 from quorate.node.leases.takes import Receipt
 from quorate.node.messages import Message
-
-if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
 
 Sides = Sequence[tuple[int, ...]]
 
@@ -33,9 +31,9 @@ class Forgotten(Exception):
 class Receipts:
     """Of one node."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
-        dispatch = coordinator.peers.dispatch
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        dispatch = node.peers.dispatch
         dispatch.register({ReceiptsWrite: self._on_request, ReceiptsAsk: self._on_request})
         dispatch.register({ReceiptsReply: dispatch.on_reply})
 
@@ -55,7 +53,7 @@ class Receipts:
 
         `others`: any of these members may have formed a further side.
         """
-        coordinator = self._coordinator
+        node = self._node
         groups = [(side, majority(len(side))) for side in sides]
         groups.append((others, min([needed for _, needed in groups])))
 
@@ -67,14 +65,14 @@ class Receipts:
 
         # A replica counts the age from when it gets the question, which is at most this much later.
         asked = [*sides, others]
-        way_ms = _ASK_MS + coordinator.peers.patience_ms([member for side in asked for member in side])
-        age_ms = int(coordinator.ports.clock.monotonic_ms() - since_ms + way_ms)
+        way_ms = _ASK_MS + node.peers.patience_ms([member for side in asked for member in side])
+        age_ms = int(node.ports.clock.monotonic_ms() - since_ms + way_ms)
         question = partial(ReceiptsAsk, key=key, names=names, age_ms=age_ms)
         answers = await self._ask(asked, question, _ASK_MS, is_complete)
         if is_complete(answers):
             return [receipt for one in answers.values() for receipt in one.receipts]
         lost = [member for member, one in answers.items() if one.status == _NOT_READY]
-        if may_hide_a_receipt(lambda member: member in lost or member not in coordinator.view.names):
+        if may_hide_a_receipt(lambda member: member in lost or member not in node.view.names):
             raise Forgotten
         return None
 
@@ -82,28 +80,28 @@ class Receipts:
         self, sides: Sides, question: Callable[[int], Message], timeout_ms: int, suffice: Callable[[Answers], bool]
     ) -> Wait[Answers]:
         """Ask all members of `sides`, which may include this node, until their answers suffice."""
-        ports, peers = self._coordinator.ports, self._coordinator.peers
+        ports, peers = self._node.ports, self._node.peers
         members = list(dict.fromkeys([one for side in sides for one in side]))
         return answers_until(ports, peers, members, question, timeout_ms, suffice, ask_self=self._answer)
 
     def _on_request(self, member: int, message: Message, age_ms: float) -> None:
-        self._answer(message, partial(self._coordinator.peers.send, member))
+        self._answer(message, partial(self._node.peers.send, member))
 
     def _answer(self, message: Message, reply: Callable[[ReceiptsReply], object]) -> None:
-        coordinator, storage = self._coordinator, self._coordinator.storage
+        node, storage = self._node, self._node.storage
         assert isinstance(message, (ReceiptsWrite, ReceiptsAsk))
         number = message.id
 
         def on_stored(argument: None, durable: bool) -> None:
             reply(ReceiptsReply(number, _OK if durable else _FENCED))
 
-        if coordinator.read_only_mode.reason or not coordinator.view.serves:
+        if node.read_only_mode.reason or not node.view.serves:
             reply(ReceiptsReply(number, _FENCED))
         elif isinstance(message, ReceiptsWrite):
             storage.receipts.add(message.key, message.receipts)
             storage.commits.wait(False, on_stored, None)
         else:
-            since_ms = coordinator.ports.clock.monotonic_ms() - message.age_ms
+            since_ms = node.ports.clock.monotonic_ms() - message.age_ms
             knows = storage.receipts.complete_since_ms < since_ms
             found = storage.receipts.about(message.key, set(message.names), since_ms)
             reply(ReceiptsReply(number, _OK if knows else _NOT_READY, found))

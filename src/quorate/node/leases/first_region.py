@@ -37,7 +37,7 @@ from quorate.node.regions.messages import FarWrite
 from quorate.storage.commit_queue import no_waiter
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 OPEN_MS: Final = 100
 """How long further commands can join a turn."""
@@ -60,10 +60,10 @@ def _distant_first_sides(placement: Placement) -> list[tuple[int, ...]]:
 class FirstRegionTurn:
     """One turn on one key, with the read and the write that go with it."""
 
-    def __init__(self, coordinator: Coordinator, key: bytes, hold_ms: int = HOLD_MS) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: Router, key: bytes, hold_ms: int = HOLD_MS) -> None:
+        self._node = node
         self._key = key
-        self._turn = Turn(coordinator, key, TAKE, hold_ms)
+        self._turn = Turn(node, key, TAKE, hold_ms)
         self._ends_ms = 0.0
         self.receipts: list[Receipt] = []
         """Of the writes in this turn. The first region gets them before it ends."""
@@ -77,23 +77,23 @@ class FirstRegionTurn:
     def use(self, is_for_takers: bool) -> None:
         """Writes of the key at this node belong to this turn from now on."""
         self._turn.is_in_doubt = is_for_takers
-        self._coordinator.first_turns[self._key] = self
+        self._node.first_turns[self._key] = self
 
     async def take(self, timeout_ms: int) -> Failure | None:
         """Take the turn, and store here what earlier holders have written."""
-        coordinator, turn = self._coordinator, self._turn
-        self._ends_ms = coordinator.ports.clock.monotonic_ms() + timeout_ms
+        node, turn = self._node, self._turn
+        self._ends_ms = node.ports.clock.monotonic_ms() + timeout_ms
         while True:
             await taken(turn, self._left_ms())
             if not turn.is_held:
                 return turn.refusal or self.unreachable()
-            placement, version = self._placement(), coordinator.view.version
+            placement, version = self._placement(), node.view.version
             if not placement.first_sides or placement.first_sides[0] == placement.replicas:
                 return None
             body = await self._read(placement.first_sides[0])
             if body is not None and self._keep(body):
                 return None
-            if version == coordinator.view.version or self._left_ms() <= 1:
+            if version == node.view.version or self._left_ms() <= 1:
                 turn.release()
                 return self.unreachable()
 
@@ -109,7 +109,7 @@ class FirstRegionTurn:
 
     async def store(self, timeout_ms: int) -> bool:
         """True when the first region has what a majority of this one holds. That needs no turn."""
-        ports = self._coordinator.ports
+        ports = self._node.ports
         self._ends_ms = ports.clock.monotonic_ms() + timeout_ms
         while (is_stored := await self._store()) is None and self._left_ms() > ASK_AGAIN_MS:
             await pause(ports, ASK_AGAIN_MS)
@@ -121,43 +121,43 @@ class FirstRegionTurn:
         self._turn.release()
 
     def _leave_off(self) -> None:
-        if self._coordinator.first_turns.get(self._key) is self:
-            del self._coordinator.first_turns[self._key]
+        if self._node.first_turns.get(self._key) is self:
+            del self._node.first_turns[self._key]
 
     async def _leave(self) -> bool:
         """True when the first region has the receipts."""
-        placement, receipts = self._placement(), self._coordinator.receipts
+        placement, receipts = self._placement(), self._node.receipts
         sides = placement.first_sides or turn_sides(placement)
         return not self.receipts or await receipts.leave(self._key, self.receipts, sides, self._left_ms())
 
     async def _read(self, side: tuple[int, ...]) -> bytes | None:
         """This node's record, merged with those of a majority of `side`. None: too few have answered."""
-        coordinator, own = self._coordinator, self._coordinator.ports.number
+        node, own = self._node, self._node.ports.number
         if not self._placement().stores:
             return None
         members = tuple(dict.fromkeys((own, *side)))
         placement = Placement(JointPlacement(members, (members,), members, ()), own, {})
         r = majority(len(side)) + (own not in side)
-        get = GetOperation(coordinator, coordinator.view.bucket_of(self._key), placement, self._key, r, self._left_ms())
+        get = GetOperation(node, node.view.bucket_of(self._key), placement, self._key, r, self._left_ms())
         get.is_far = own not in side
         result: GetResult | Failure = await Wait(get.start)
         knowing = [member for member in get.answers if member not in get.unknowing]
-        is_current = not isinstance(result, Failure) and get.version == coordinator.view.version
+        is_current = not isinstance(result, Failure) and get.version == node.view.version
         return get.merged if is_current and are_majorities([side], knowing) else None
 
     def _keep(self, body: bytes) -> bool:
-        coordinator = self._coordinator
+        node = self._node
         try:
             if body:
-                coordinator.storage.merge(self._key, body, coordinator.view.bucket_of(self._key), no_waiter, None)
+                node.storage.merge(self._key, body, node.view.bucket_of(self._key), no_waiter, None)
         except StorageError:
             return False
         return True
 
     async def _store(self) -> bool | None:
         """Have the first region store what this one holds. None: the ring has changed meanwhile."""
-        coordinator, placement = self._coordinator, self._placement()
-        view = coordinator.view
+        node, placement = self._node, self._placement()
+        view = node.view
         version, bucket = view.version, view.bucket_of(self._key)
         sides = _distant_first_sides(placement)
         if not sides:
@@ -174,7 +174,7 @@ class FirstRegionTurn:
 
     async def _send(self, side: tuple[int, ...], body: bytes, version: int) -> int:
         """To the replica that gets all writes from here, because their pages have gone there (`cross_region`)."""
-        peers = self._coordinator.peers
+        peers = self._node.peers
         for member in sorted(side, key=lambda one: not peers.usable(one)):
             left_ms = self._left_ms()
             write = partial(FarWrite, remaining_ms=left_ms, ring_version=version, key=self._key, body=body)
@@ -186,32 +186,32 @@ class FirstRegionTurn:
     def unreachable(self, is_drain: bool = False) -> Failure:
         placement = self._placement()
         side = (placement.first_sides or (placement.replicas,))[0]
-        region = self._coordinator.view.region_of.get(side[0])
+        region = self._node.view.region_of.get(side[0])
         where = "" if region is None else f" in {shown_region(region)}"
-        return no_majority_to_take(self._coordinator, side, where, is_drain)
+        return no_majority_to_take(self._node, side, where, is_drain)
 
     def _placement(self) -> Placement:
-        return self._coordinator.view.placement_of(self._key)
+        return self._node.view.placement_of(self._key)
 
     def _left_ms(self) -> int:
-        return max(1, int(self._ends_ms - self._coordinator.ports.clock.monotonic_ms()))
+        return max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms()))
 
 
 class Takes:
     """The pops, GETDELs and drains that this node coordinates. Those that wait for the same key share a turn."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: Router) -> None:
+        self._node = node
         self._waiting: dict[bytes, list[WaitingRequest]] = {}
 
     def do(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: Callable[..., None]) -> None:
-        self.add(key, WaitingRequest(self._coordinator, request, w, timeout_ms, reply))
+        self.add(key, WaitingRequest(self._node, request, w, timeout_ms, reply))
 
     def add(self, key: bytes, one: WaitingRequest) -> None:
         """`one` has written nothing yet."""
         is_first = key not in self._waiting
         if not is_first and len(self._waiting[key]) >= CHANGES_WAITING_MAX:
-            one.answer(self._coordinator.load.put_failed(_BUSY))
+            one.answer(self._node.load.put_failed(_BUSY))
             return
         one.hold()
         self._waiting.setdefault(key, []).append(one)
@@ -219,16 +219,16 @@ class Takes:
             run(self._serve(key), lambda _: None)
 
     async def _serve(self, key: bytes) -> None:
-        clock = self._coordinator.ports.clock
+        clock = self._node.ports.clock
         try:
             while asking := [one for one in self._waiting[key] if not one.answered]:
                 self._waiting[key] = asking.copy()
-                turn, began_ms = FirstRegionTurn(self._coordinator, key), clock.monotonic_ms()
+                turn, began_ms = FirstRegionTurn(self._node, key), clock.monotonic_ms()
                 if failure := await turn.take(self._left_ms(asking)):
                     for one in asking:
                         needs_advice = failure.kind == "unavailable" and may_drain(one.request.changes)
                         refusal = turn.unreachable(is_drain=True) if needs_advice else failure
-                        one.answer(self._coordinator.load.put_failed(refusal))
+                        one.answer(self._node.load.put_failed(refusal))
                 else:
                     await self._use(key, turn, clock.monotonic_ms() - began_ms >= RETRY_MS)
         except Exception:  # A bug, which must not hold up later commands.
@@ -237,7 +237,7 @@ class Takes:
         del self._waiting[key]
 
     async def _use(self, key: bytes, turn: FirstRegionTurn, was_slow: bool) -> None:
-        ports = self._coordinator.ports
+        ports = self._node.ports
         closes_ms = ports.clock.monotonic_ms() + OPEN_MS
         written: list[WaitingRequest] = []
         turn.use(True)
@@ -274,12 +274,12 @@ class Takes:
         for one in requests:
             one.begun = True
             reply = partial(on_result, one)
-            self._coordinator.queues.do(key, one.request, one.w, self._left_ms([one]), reply, has_first_turn=True)
+            self._node.queues.do(key, one.request, one.w, self._left_ms([one]), reply, has_first_turn=True)
         if not requests:
             done(None)
 
     def _left_ms(self, requests: list[WaitingRequest]) -> int:
-        return max(1, int(max([one.ends_ms for one in requests]) - self._coordinator.ports.clock.monotonic_ms()))
+        return max(1, int(max([one.ends_ms for one in requests]) - self._node.ports.clock.monotonic_ms()))
 
 
 def _has_taken(result: PutResult) -> bool:

@@ -21,19 +21,19 @@ from quorate.node.leases.takes import Receipt, Take
 from quorate.node.pages.incremental_write import IncrementalWrite
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 
 class Handover:
     """Of one write, at its coordinator."""
 
-    def __init__(self, coordinator: Coordinator, key: bytes, turn: Turn | None) -> None:
+    def __init__(self, node: Router, key: bytes, turn: Turn | None) -> None:
         """`turn` is None if the write has only the steps of moves, whose claims hold their turns."""
-        self._coordinator = coordinator
+        self._node = node
         self._key = key
         self._turn = turn
-        self._first = coordinator.first_turns.get(key)
-        self.notices = Notices(coordinator, key)
+        self._first = node.first_turns.get(key)
+        self.notices = Notices(node, key)
         self._takings: Takings | None = None
         self._takes: dict[WaitingRequest, Take] = {}
         self._vague: list[WaitingRequest] = []
@@ -67,12 +67,12 @@ class Handover:
     def end(self, requests: list[WaitingRequest], timeout_ms: int, done: Callable[[], None]) -> None:
         """A majority has the write. Requests whose receipts it does not store get an unknown outcome."""
         self._look(requests)
-        coordinator, is_in_doubt = self._coordinator, self.notices.are_unmet(requests)
+        node, is_in_doubt = self._node, self.notices.are_unmet(requests)
         if self._turn is not None:
             self._turn.is_in_doubt = is_in_doubt
         if self._first is not None:
             self._first.is_in_doubt |= is_in_doubt
-        placement = coordinator.view.placement_of(self._key)
+        placement = node.view.placement_of(self._key)
         sides, due = list(turn_sides(placement)), dict[WaitingRequest, Receipt]()
         for one in requests:
             here, first = self._needs(one)
@@ -89,7 +89,7 @@ class Handover:
             done()
 
     async def _leave(self, due: dict[WaitingRequest, Receipt], sides: Sides, timeout_ms: int) -> None:
-        if not await self._coordinator.receipts.leave(self._key, list(due.values()), sides, timeout_ms):
+        if not await self._node.receipts.leave(self._key, list(due.values()), sides, timeout_ms):
             for one in due:
                 one.outcome = OVERTAKEN
 
@@ -106,13 +106,13 @@ class Handover:
 
     def _needs(self, one: WaitingRequest) -> tuple[bool, bool]:
         """Whether this region and the first region need a receipt of the request."""
-        coordinator, changes = self._coordinator, one.request.changes
+        node, changes = self._node, one.request.changes
         is_move = is_of_move(changes)
         if is_move and one.request.origin_node is not None:  # `doubts` leaves its own.
             return False, False
         has_turn = self._turn is not None and self._turn.is_held and self._turn.needs_receipts
-        here = self._has_left_out or (coordinator.claims.needs_receipts(self._key) if is_move else has_turn)
+        here = self._has_left_out or (node.claims.needs_receipts(self._key) if is_move else has_turn)
         is_exclusive = is_move or takes_data(changes) or one.has_first_turn
-        if not is_exclusive or not coordinator.view.placement_of(self._key).first_sides:
+        if not is_exclusive or not node.view.placement_of(self._key).first_sides:
             return here, False
         return here, self._first is None or self._first.needs_receipts

@@ -24,7 +24,7 @@ from quorate.node.leases.takes import Receipt, Take, is_known, removal_of, rival
 from quorate.node.store import TAKEN_BY_ANOTHER
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 _PAUSE_MS: Final = 20
 _PAUSE_MAX_MS: Final = 500
@@ -55,7 +55,7 @@ class Doubt:
 
     def __init__(
         self,
-        coordinator: Coordinator,
+        node: Router,
         request: PutRequest,
         notice: Notice,
         since_ms: float,
@@ -64,7 +64,7 @@ class Doubt:
     ) -> None:
         """`since_ms` and `ring`: when the request began."""
         assert request.origin_node is not None and notice.take is not None
-        self._coordinator = coordinator
+        self._node = node
         self._request = request
         self._taker: OriginNode = request.origin_node
         self._outcomes = notice.outcomes
@@ -73,14 +73,14 @@ class Doubt:
         self._has_left = has_left
         self._take = notice.take
         self._removal = removal_of(notice.take)
-        partition = coordinator.place(coordinator.view.bucket(request.bucket), request.bucket, request.key)[0]
+        partition = node.place(node.view.bucket(request.bucket), request.bucket, request.key)[0]
         self._key = storage_key(partition, request.bucket, request.key)
         self._sides = dict.fromkeys(notice.sides)
         """All that may have got receipts since then."""
 
     async def settle(self) -> PutResult | Failure | None:
         """The reply for the client. None: the outcome stays unknown."""
-        ports, attempt = self._coordinator.ports, 0
+        ports, attempt = self._node.ports, 0
         while ports.clock.monotonic_ms() < self._since_ms + TAKE_IN_DOUBT_MS_MAX:
             if self._is_abandoned():
                 return _LEFT
@@ -101,7 +101,7 @@ class Doubt:
         """None: this attempt has failed."""
         if self._is_abandoned() or (self._removal and not await self._remove()):
             return None
-        receipts, placement = self._coordinator.receipts, self._coordinator.view.placement_of(self._key)
+        receipts, placement = self._node.receipts, self._node.view.placement_of(self._key)
         sides = take_sides(placement)
         self._sides.update(dict.fromkeys(sides))
         names = [change.name for change in self._removal]
@@ -122,7 +122,7 @@ class Doubt:
 
     def _possible_replicas(self) -> tuple[int, ...]:
         """All members since the request began, if this node may have missed a ring with other replicas."""
-        before, now = self._ring, self._coordinator.view.ring
+        before, now = self._ring, self._node.view.ring
         if now.version < before.version + _TWO_PLANS_VERSIONS:
             return ()
         return (*[one.number for one in before.members], *range(before.last_number + 1, now.last_number + 1))
@@ -136,7 +136,7 @@ class Doubt:
 
     async def _write(self, changes: tuple[Change, ...]) -> PutResult | Failure:
         """Raises `_Undecidable` if it will never be done."""
-        view = self._coordinator.view
+        view = self._node.view
         if view.bucket_of(self._key).serialised or view.is_retired(self._key):
             raise _Undecidable
         result = await self._put(changes)
@@ -151,4 +151,4 @@ class Doubt:
 
     def _put(self, changes: tuple[Change, ...]) -> Wait[PutResult | Failure]:
         request = PutRequest(self._request.bucket, self._request.key, changes=changes, origin_node=self._taker)
-        return Wait(partial(self._coordinator.put, request))
+        return Wait(partial(self._node.put, request))

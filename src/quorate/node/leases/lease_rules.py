@@ -12,19 +12,17 @@ on with the others:
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.view import Placement
+from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import CLAIM_SOURCE, CLEAR, EXCHANGE, IF_UNCHANGED, PATCH, Change
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.leases.lease_table import may_drain, takes_data, takes_turn
 from quorate.node.leases.leases import OVERTAKEN, Turn, no_majority_to_take
-
-if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
 
 _NO_MAJORITY: Final = "an edit of a string in an lww bucket needs a majority of its replicas, and nothing was written"
 
@@ -32,29 +30,29 @@ Refusal = tuple[list[WaitingRequest], Failure]
 """The requests to leave out, and their reply."""
 
 
-def refusal_of_turn(coordinator: Coordinator, requests: list[WaitingRequest], failure: Failure) -> Refusal | None:
+def refusal_of_turn(node: NodeContext, requests: list[WaitingRequest], failure: Failure) -> Refusal | None:
     """A majority can be reached, but has not granted the turn."""
     refused = [one for one in requests if takes_turn(one.request.changes)]
-    return (refused, coordinator.load.put_failed(failure)) if refused else None
+    return (refused, node.load.put_failed(failure)) if refused else None
 
 
-def refusal_of_takes(coordinator: Coordinator, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
+def refusal_of_takes(node: NodeContext, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
     """No majority has granted the turn, or answered the read."""
     refused = [one for one in requests if _needs_majority(one.request)]
     if not refused:
         return None
-    failure = no_majority_to_take(coordinator, coordinator.view.placement_of(key).replicas)
-    return refused, coordinator.load.put_failed(failure)
+    failure = no_majority_to_take(node, node.view.placement_of(key).replicas)
+    return refused, node.load.put_failed(failure)
 
 
-def refusal_of_edits(coordinator: Coordinator, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
+def refusal_of_edits(node: NodeContext, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
     """No majority can grant the turn, so a concurrent edit could win by its time."""
-    bucket, peers = coordinator.view.bucket_of(key), coordinator.peers
+    bucket, peers = node.view.bucket_of(key), node.peers
     refused = [one for one in requests if _edits_string(one.request.changes[0])]
     if not refused or not bucket.last_write_wins:
         return None
     missing = [member for member in bucket.placement_of(key).others if not peers.usable(member)]
-    return refused, coordinator.load.put_failed(peers.failure("unavailable", _NO_MAJORITY, missing))
+    return refused, node.load.put_failed(peers.failure("unavailable", _NO_MAJORITY, missing))
 
 
 def barred_drains(placement: Placement, requests: list[WaitingRequest], lacks_majority: bool) -> list[WaitingRequest]:

@@ -24,7 +24,7 @@ from quorate.node.leases.messages import LeaseAsk, LeaseEnd, LeaseReply
 from quorate.node.retries.deduplication import attempts_in_doubt, siblings_in
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 HOLD_MAX_MS: Final = 5_000
 ROUND_TRIPS: Final = 4
@@ -58,13 +58,9 @@ _STALE_RING: Final = int(Status.STALE_RING)
 _FENCED: Final = int(Status.FENCED)
 
 
-def no_majority_to_take(
-    coordinator: Coordinator, replicas: tuple[int, ...], where: str = "", is_drain: bool = False
-) -> Failure:
+def no_majority_to_take(node: Router, replicas: tuple[int, ...], where: str = "", is_drain: bool = False) -> Failure:
     text = f"this command needs a majority of the key's replicas{where}, or {_NOT_DRAINED if is_drain else _NOT_TAKEN}"
-    return coordinator.peers.failure(
-        "unavailable", text, [one for one in replicas if not coordinator.peers.usable(one)]
-    )
+    return node.peers.failure("unavailable", text, [one for one in replicas if not node.peers.usable(one)])
 
 
 def are_majorities(sides: Iterable[tuple[int, ...]], members: Collection[int]) -> bool:
@@ -88,41 +84,41 @@ def take_sides(placement: Placement) -> list[tuple[int, ...]]:
 class Leases:
     """This node as a replica."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: Router) -> None:
+        self._node = node
         self._table = LeaseTable()
-        is_new = coordinator.storage.epochs.is_first_start
-        self.restarted_ms = float("-inf") if is_new else coordinator.ports.clock.monotonic_ms()
+        is_new = node.storage.epochs.is_first_start
+        self.restarted_ms = float("-inf") if is_new else node.ports.clock.monotonic_ms()
         self._table.doubt_all(self.restarted_ms)
         self._moved_version = 0
-        dispatch = coordinator.peers.dispatch
+        dispatch = node.peers.dispatch
         dispatch.register({LeaseAsk: self._on_ask, LeaseEnd: self._on_end, LeaseReply: dispatch.on_reply})
 
     def _on_ask(self, member: int, message: LeaseAsk, age_ms: float) -> None:
-        coordinator = self._coordinator
+        node = self._node
         if message.remaining_ms <= age_ms:
-            coordinator.ports.count("expired_requests_dropped")
-        elif message.ring_version == coordinator.view.version:
-            coordinator.peers.send(member, self.answer(member, message))
-        elif coordinator.rings.admits(member, message, age_ms) is False:
-            coordinator.peers.send(member, LeaseReply(message.id, _STALE_RING))
+            node.ports.count("expired_requests_dropped")
+        elif message.ring_version == node.view.version:
+            node.peers.send(member, self.answer(member, message))
+        elif node.rings.admits(member, message, age_ms) is False:
+            node.peers.send(member, LeaseReply(message.id, _STALE_RING))
 
     def answer(self, member: int, message: LeaseAsk) -> LeaseReply:
-        coordinator, key, number = self._coordinator, message.key, message.id
-        if coordinator.read_only_mode.reason or not coordinator.view.serves:
+        node, key, number = self._node, message.key, message.id
+        if node.read_only_mode.reason or not node.view.serves:
             return LeaseReply(number, _FENCED)
-        if (key[0] << 8 | key[1]) in coordinator.bootstrap.held_back:
+        if (key[0] << 8 | key[1]) in node.bootstrap.held_back:
             return LeaseReply(number, _FENCED)  # It would refuse the write.
         asked_time = message.until - (message.remaining_ms << LOGICAL_BITS)
-        coordinator.storage.hybrid_clock.observe(asked_time, coordinator.ports.clock.wall_ms())
-        now_ms = coordinator.ports.clock.monotonic_ms()
+        node.storage.hybrid_clock.observe(asked_time, node.ports.clock.wall_ms())
+        now_ms = node.ports.clock.monotonic_ms()
         asked = Grant(member, number, key, message.kind, message.since_ms, message.until)
         asked.is_target = message.is_target
-        may_have_granted = now_ms < self.restarted_ms + HOLD_MS and bool(coordinator.view.other_numbers)
-        round_trip_ms = coordinator.peers.patience_ms((member,))
+        may_have_granted = now_ms < self.restarted_ms + HOLD_MS and bool(node.view.other_numbers)
+        round_trip_ms = node.peers.patience_ms((member,))
         if may_have_granted or not self._table.grants(asked, message.remaining_ms, now_ms, round_trip_ms):
             return LeaseReply(number, _OUTBID)
-        time = coordinator.storage.new_versions.time_after(self._table.expired_until)
+        time = node.storage.new_versions.time_after(self._table.expired_until)
         digest = self.digest_of(key)
         if digest == NO_PREVIOUS:
             return LeaseReply(number, _NOT_READY, time, 0, True)
@@ -130,19 +126,19 @@ class Leases:
 
     def _needs_receipts(self, granted: Grant, now_ms: float) -> bool:
         """A replica that has been refilled, or is new, knows nothing of earlier turns."""
-        coordinator = self._coordinator
-        self._table.doubt_all(coordinator.bootstrap.refilled_ms)
-        if self._moved_version != coordinator.view.moved_version:
-            self._moved_version = coordinator.view.moved_version
+        node = self._node
+        self._table.doubt_all(node.bootstrap.refilled_ms)
+        if self._moved_version != node.view.moved_version:
+            self._moved_version = node.view.moved_version
             self._table.doubt_all(now_ms)
         return self._table.needs_receipts(granted, now_ms)
 
     def digest_of(self, key: bytes) -> int:
         """`NO_PREVIOUS`: this node's record does not count for a read."""
-        if self._coordinator.bootstrap.may_lack_writes(key):
+        if self._node.bootstrap.may_lack_writes(key):
             return NO_PREVIOUS
         try:
-            stored = self._coordinator.storage.records.read_written(key)
+            stored = self._node.storage.records.read_written(key)
         except StorageError:
             return NO_PREVIOUS
         if stored is None:
@@ -152,12 +148,12 @@ class Leases:
     def _on_end(self, member: int, message: LeaseEnd, age_ms: float) -> None:
         reply = self.end(member, message)
         if message.id:
-            self._coordinator.peers.send(member, reply)
+            self._node.peers.send(member, reply)
 
     def end(self, member: int, message: LeaseEnd) -> LeaseReply:
-        coordinator = self._coordinator
-        coordinator.storage.hybrid_clock.observe(message.time, coordinator.ports.clock.wall_ms())
-        lasted = self._table.end(member, message.number, message.is_in_doubt, coordinator.ports.clock.monotonic_ms())
+        node = self._node
+        node.storage.hybrid_clock.observe(message.time, node.ports.clock.wall_ms())
+        lasted = self._table.end(member, message.number, message.is_in_doubt, node.ports.clock.monotonic_ms())
         return LeaseReply(message.id, _OK if lasted else _OUTBID)
 
 
@@ -166,7 +162,7 @@ class Turn:
 
     reply_kinds: ClassVar[tuple[type, ...]] = (LeaseReply,)
 
-    def __init__(self, coordinator: Coordinator, key: bytes, kind: int, hold_ms: int = HOLD_MS) -> None:
+    def __init__(self, node: Router, key: bytes, kind: int, hold_ms: int = HOLD_MS) -> None:
         self.is_held = False
         self.refusal: Failure | None = None
         """Why it is not held; None: no majority can be reached."""
@@ -176,11 +172,11 @@ class Turn:
         """This one may, if it ends now."""
         self.is_target = False
         """As `Grant.is_target`."""
-        self._coordinator = coordinator
+        self._node = node
         self._key = key
         self._kind = kind
         self._least_ms = hold_ms
-        self._since_ms = coordinator.ports.clock.wall_ms()
+        self._since_ms = node.ports.clock.wall_ms()
         self._done: Callable[[], None] | None = None
         """Set while a caller waits."""
         self._is_ending = False
@@ -217,12 +213,12 @@ class Turn:
         self._ask()
 
     def _ask(self) -> None:
-        coordinator = self._coordinator
-        now_ms, placement = coordinator.ports.clock.monotonic_ms(), coordinator.view.placement_of(self._key)
+        node = self._node
+        now_ms, placement = node.ports.clock.monotonic_ms(), node.view.placement_of(self._key)
         self._sides = self._sides_in(placement)
         members = self._reachable(placement)
         is_cut_off = not self._is_majority(members) or (self._silent_rounds >= SILENT_ROUNDS_MAX and not self._insists)
-        if is_cut_off and now_ms >= coordinator.turns.restarted_ms + CONNECTING_MS:
+        if is_cut_off and now_ms >= node.turns.restarted_ms + CONNECTING_MS:
             self.refusal = None
             self._finish()
         elif now_ms >= self._ends_ms:
@@ -236,14 +232,14 @@ class Turn:
         return placement.first_sides if self._kind == TAKE and placement.first_sides else turn_sides(placement)
 
     def _begin_round(self, members: list[int], now_ms: float) -> None:
-        coordinator, peers, own = self._coordinator, self._coordinator.peers, self._coordinator.ports.number
+        node, peers, own = self._node, self._node.peers, self._node.ports.number
         others = [member for member in members if member != own]
         way_ms = max(peers.patience_ms(others), min([peers.detector.latency_ms(one) for one in others], default=0.0))
         round_trips = FIRST_REGION_ROUND_TRIPS if self._kind == TAKE else ROUND_TRIPS
         self._hold_ms = min(self._least_ms + int(round_trips * way_ms), HOLD_MAX_MS)
-        self._version, self._asked_ms, self._is_spoilt = coordinator.view.version, now_ms, False
+        self._version, self._asked_ms, self._is_spoilt = node.view.version, now_ms, False
         self._contact_ms = peers.contact_changed_ms
-        self._time = coordinator.storage.new_versions.time_after(self._after)
+        self._time = node.storage.new_versions.time_after(self._after)
         self._until = min(self._time + (self._hold_ms << LOGICAL_BITS), TIME_MAX)
         self._number = self._open(members, min(self._hold_ms, self._ends_ms - now_ms))
         self._asked = members
@@ -252,12 +248,12 @@ class Turn:
         )
         self._awaited = [member for member in members if member == own or peers.send(member, message)]
         if own in members:
-            self._note(own, coordinator.turns.answer(own, message))
+            self._note(own, node.turns.answer(own, message))
         self._judge()
 
     def _reachable(self, placement: Placement) -> list[int]:
         """Suspects are asked too, if the write would go to them."""
-        peers, bucket = self._coordinator.peers, self._coordinator.view.bucket_of(self._key)
+        peers, bucket = self._node.peers, self._node.view.bucket_of(self._key)
         write_replicas = placement.write_replicas if len(self._sides) > 1 else placement.replicas
         if self._kind == TAKE:
             write_replicas = tuple(dict.fromkeys([member for side in self._sides for member in side]))
@@ -274,26 +270,26 @@ class Turn:
 
     def _open(self, members: list[int], remind_ms: float) -> int:
         self._awaited, self._refusing, self._granted = list(members), [], {}
-        self._id = self._coordinator.peers.requests.open(self, remind_ms)
+        self._id = self._node.peers.requests.open(self, remind_ms)
         return self._id
 
     def on_reply(self, member: int, message: LeaseReply) -> None:
         if member not in self._awaited:
             return
-        peers, waited_ms = self._coordinator.peers, self._age_ms()
+        peers, waited_ms = self._node.peers, self._age_ms()
         peers.detector.on_answer(member, waited_ms)
         if self._is_ending or waited_ms < self._hold_ms:  # A later grant may follow another holder's whole turn.
             self._note(member, message)
             self._judge()
 
     def _note(self, member: int, reply: LeaseReply) -> None:
-        coordinator, status = self._coordinator, reply.status
+        node, status = self._node, reply.status
         self._awaited.remove(member)
         if status in (_OK, _NOT_READY):
             self._granted[member] = reply.digest if status == _OK else NO_PREVIOUS
             if not self.is_held:
                 self.needs_receipts |= reply.needs_receipts
-                coordinator.storage.hybrid_clock.observe(reply.time, coordinator.ports.clock.wall_ms())
+                node.storage.hybrid_clock.observe(reply.time, node.ports.clock.wall_ms())
         elif status != _FENCED:
             self._refusing.append(member)
 
@@ -306,7 +302,7 @@ class Turn:
         elif not self._is_majority([*self._granted, *self._awaited]):
             self._fail_round()
         elif not self._is_ending and self._is_contended():
-            peers = self._coordinator.peers
+            peers = self._node.peers
             peers.requests.remind(self._id, REFUSED_WAIT_MS + peers.patience_ms(self._awaited))
 
     def _is_contended(self) -> bool:
@@ -324,15 +320,15 @@ class Turn:
         pass
 
     def on_time(self) -> None:
-        coordinator, waited_ms = self._coordinator, self._age_ms()
+        node, waited_ms = self._node, self._age_ms()
         for member in self._awaited:
-            if waited_ms >= coordinator.ports.options.retry_ms + coordinator.peers.patience_ms((member,)):
-                coordinator.peers.detector.on_timeout(member, waited_ms, self._asked_ms + waited_ms)
+            if waited_ms >= node.ports.options.retry_ms + node.peers.patience_ms((member,)):
+                node.peers.detector.on_timeout(member, waited_ms, self._asked_ms + waited_ms)
         if self._done is None:
-            coordinator.peers.requests.close(self._id)
+            node.peers.requests.close(self._id)
             return
         if not self._is_contended():
-            self._least_ms, self._insists = 2 * self._hold_ms, coordinator.view.bucket_of(self._key).w > 1
+            self._least_ms, self._insists = 2 * self._hold_ms, node.view.bucket_of(self._key).w > 1
         self._fail_round()
 
     def _fail_round(self) -> None:
@@ -341,7 +337,7 @@ class Turn:
             return
         if self._is_contended() or (self._refusing and self._age_ms() < HOLD_MS and self._awaited):
             self._silent_rounds, self.refusal = 0, _BUSY
-        elif self._age_ms() >= HOLD_MS or self._ends_ms > self._coordinator.ports.clock.monotonic_ms():
+        elif self._age_ms() >= HOLD_MS or self._ends_ms > self._node.ports.clock.monotonic_ms():
             self._silent_rounds += 1  # Not a round that the time limit has cut short.
         self._give_back([member for member in self._asked if member not in self._refusing])
         self._ask_later()
@@ -353,21 +349,21 @@ class Turn:
             if self._done is done:
                 self._ask()
 
-        self._coordinator.ports.count("turns_asked_again")
-        self._coordinator.ports.scheduler.call_later(ASK_AGAIN_MS, ask)
+        self._node.ports.count("turns_asked_again")
+        self._node.ports.scheduler.call_later(ASK_AGAIN_MS, ask)
 
     def _wait(self, timeout_ms: float, done: Callable[[], None]) -> None:
-        self._ends_ms, self._done = self._coordinator.ports.clock.monotonic_ms() + timeout_ms, done
-        self._coordinator.load.in_flight += 1
+        self._ends_ms, self._done = self._node.ports.clock.monotonic_ms() + timeout_ms, done
+        self._node.load.in_flight += 1
 
     def _finish(self) -> None:
         done, self._done = self._done, None
         if done is not None:
-            self._coordinator.load.in_flight -= 1
+            self._node.load.in_flight -= 1
             done()
 
     def _age_ms(self) -> float:
-        return self._coordinator.ports.clock.monotonic_ms() - self._asked_ms
+        return self._node.ports.clock.monotonic_ms() - self._asked_ms
 
     # Using it.
 
@@ -376,10 +372,10 @@ class Turn:
 
         Only if one other replica completes the majority. With more, the first grants can be older than the last write.
         """
-        own, granted = self._coordinator.ports.number, self._granted
+        own, granted = self._node.ports.number, self._granted
         if not self.is_held or own not in granted or len(self._sides) > 1 or not r <= len(granted) <= 2:
             return NO_PREVIOUS
-        digest = self._coordinator.turns.digest_of(self._key)
+        digest = self._node.turns.digest_of(self._key)
         return digest if all(found == digest for found in granted.values()) else NO_PREVIOUS
 
     def is_stale(self) -> bool:
@@ -387,11 +383,11 @@ class Turn:
         if not self.is_held:
             return False
         is_old = self._age_ms() > self._hold_ms - HOLD_MS / 2
-        return is_old or self._is_spoilt or self._version != self._coordinator.view.version
+        return is_old or self._is_spoilt or self._version != self._node.view.version
 
     def meets_present_ring(self) -> bool:
         """True if a turn that is taken now still needs a majority that has granted this one."""
-        present = self._sides_in(self._coordinator.view.placement_of(self._key))
+        present = self._sides_in(self._node.view.placement_of(self._key))
         return any(are_majorities([side], self._granted) for side in present)
 
     def spoil(self) -> None:
@@ -415,16 +411,16 @@ class Turn:
 
     def end(self, timeout_ms: int, done: Callable[[bool], None]) -> None:
         """End the turn after the write. `done(False)`: another node may have taken it over before."""
-        coordinator, own = self._coordinator, self._coordinator.ports.number
+        node, own = self._node, self._node.ports.number
         # A replica that has restarted has forgotten its grant.
-        certain_ms = self._hold_ms if self._contact_ms == coordinator.peers.contact_changed_ms else HOLD_MS
+        certain_ms = self._hold_ms if self._contact_ms == node.peers.contact_changed_ms else HOLD_MS
         if not self.is_held or self._age_ms() < certain_ms:
             self.release()
             done(True)
             return
         granted = list(self._granted)
         self._give_back([member for member in self._asked if member not in granted])
-        self._is_ending, self._asked_ms = True, coordinator.ports.clock.monotonic_ms()
+        self._is_ending, self._asked_ms = True, node.ports.clock.monotonic_ms()
 
         def ended() -> None:
             lasted = self.is_held
@@ -433,9 +429,9 @@ class Turn:
 
         self._wait(timeout_ms, ended)
         message = self._end_message(self._open(granted, timeout_ms))
-        self._awaited = [member for member in granted if member == own or coordinator.peers.send(member, message)]
+        self._awaited = [member for member in granted if member == own or node.peers.send(member, message)]
         if own in granted:
-            self._note(own, coordinator.turns.end(own, message))
+            self._note(own, node.turns.end(own, message))
         self._judge()
 
     def release(self) -> None:
@@ -444,16 +440,16 @@ class Turn:
         self._finish()
 
     def _end_message(self, number: int) -> LeaseEnd:
-        return LeaseEnd(number, self._number, self._coordinator.storage.new_versions.time_after(0), self.is_in_doubt)
+        return LeaseEnd(number, self._number, self._node.storage.new_versions.time_after(0), self.is_in_doubt)
 
     def _give_back(self, members: list[int]) -> None:
-        coordinator = self._coordinator
-        coordinator.peers.requests.close(self._id)
+        node = self._node
+        node.peers.requests.close(self._id)
         self.is_held, self._asked = False, []
         if members:
             message = self._end_message(0)
             for member in members:
-                if member == coordinator.ports.number:
-                    coordinator.turns.end(member, message)
+                if member == node.ports.number:
+                    node.turns.end(member, message)
                 else:
-                    coordinator.peers.send(member, message)
+                    node.peers.send(member, message)

@@ -4,35 +4,32 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from quorate.base.failure import Failure
 from quorate.net.waits import Wait
+from quorate.node.context import NodeContext
 from quorate.node.leases.first_region import FirstRegionTurn, taken
 from quorate.node.leases.lease_table import MOVE
 from quorate.node.leases.leases import Turn, no_majority_to_take
-
-if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
 
 
 class MoveTurns:
     """One in this region. For the source, also one in the first region, if there are several."""
 
-    def __init__(self, coordinator: Coordinator, key: bytes, hold_ms: int) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: NodeContext, key: bytes, hold_ms: int) -> None:
+        self._node = node
         self._key = key
         self._hold_ms = hold_ms
-        self.own = Turn(coordinator, key, MOVE, hold_ms)
+        self.own = Turn(node, key, MOVE, hold_ms)
         self._first: FirstRegionTurn | None = None
         self._is_released = False
 
     async def take(self, is_source: bool, left_ms: Callable[[], int]) -> Failure | None:
         """The target is only written, so it can do without a majority."""
-        coordinator, own = self._coordinator, self.own
+        node, own = self._node, self.own
         own.is_target = not is_source
-        if is_source and coordinator.view.placement_of(self._key).first_sides:
-            self._first = FirstRegionTurn(coordinator, self._key, self._hold_ms)
+        if is_source and node.view.placement_of(self._key).first_sides:
+            self._first = FirstRegionTurn(node, self._key, self._hold_ms)
             refusal = await self._first.take(left_ms())
             if refusal is not None or self._is_released:
                 self._first.release()
@@ -41,7 +38,7 @@ class MoveTurns:
         await taken(own, left_ms())
         if own.is_held or own.refusal is not None or not is_source:
             return own.refusal
-        return no_majority_to_take(coordinator, coordinator.view.placement_of(self._key).replicas)
+        return no_majority_to_take(node, node.view.placement_of(self._key).replicas)
 
     async def end(self, timeout_ms: int) -> bool:
         """True if the turns have lasted."""

@@ -22,7 +22,7 @@ Rejected: undoing the copy of a move that finds its source gone. Two moves can e
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -38,6 +38,7 @@ from quorate.dynamo.versions.dotted_version_vectors import context_of
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.net.messages import NO_PREVIOUS
 from quorate.net.waits import run
+from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import (
     CLAIM_SOURCE,
     CLAIM_TARGET,
@@ -56,9 +57,6 @@ from quorate.node.pages.layout import ELEMENT_BYTES, is_paged, paged_in
 from quorate.node.pages.mark_trees import require_room_for_trees, trees_in
 from quorate.node.pages.puts import kept_as_marks, trees_of
 from quorate.node.pages.selections import foreign_sums
-
-if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
 
 HOLD_MS: Final = 1_000
 """How long a claim makes others wait. Its node may have died."""
@@ -97,12 +95,12 @@ def needs_one_coordinator(request: PutRequest) -> bool:
     return is_pop or is_guard or request.claim != 0 or keeps_expiry(changes) or is_claim(request)
 
 
-def first_region_ms(coordinator: Coordinator, request: PutRequest, placement: Placement) -> int:
+def first_region_ms(node: NodeContext, request: PutRequest, placement: Placement) -> int:
     """How much longer `request` may take because it may need a turn in the first region."""
     changes = request.changes
     if not (placement.first_sides and changes and (takes_data(changes) or may_drain(changes) or is_claim(request))):
         return 0
-    return int(FIRST_REGION_ROUND_TRIPS * coordinator.peers.patience_ms(placement.all_replicas))
+    return int(FIRST_REGION_ROUND_TRIPS * node.peers.patience_ms(placement.all_replicas))
 
 
 def may_wait(request: PutRequest) -> bool:
@@ -124,8 +122,8 @@ class _Claim:
 class Claims:
     """The claims of the keys that this node coordinates."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
         self._claims: dict[bytes, _Claim] = {}
         """The oldest first."""
 
@@ -137,13 +135,13 @@ class Claims:
 
     def _asking_again(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
         """A `reply` that repeats the request while it has to wait."""
-        ports = self._coordinator.ports
+        ports = self._node.ports
         ends_ms = ports.clock.monotonic_ms() + timeout_ms
 
         def again() -> None:
             left_ms = int(ends_ms - ports.clock.monotonic_ms())
             if left_ms > ASK_AGAIN_MS:
-                self._coordinator.put(replace(request, timeout_ms=left_ms), reply)
+                self._node.put(replace(request, timeout_ms=left_ms), reply)
             else:
                 reply(_BUSY)
 
@@ -157,7 +155,7 @@ class Claims:
 
     def _releasing_anywhere(self, request: PutRequest, reply: PutReply) -> PutReply:
         """A `reply` for a release. The key's coordinator may have changed since the claim, whose turn still holds."""
-        coordinator, view = self._coordinator, self._coordinator.view
+        node, view = self._node, self._node.view
 
         def on_answers(answers: Answers) -> None:
             reply(_YES if any(answer.result == _YES for answer in answers.values()) else _NO)
@@ -167,13 +165,13 @@ class Claims:
             if result != _NO or bucket.serialised:
                 reply(result)
                 return
-            partition, placement = coordinator.place(bucket, request.bucket, request.key)
+            partition, placement = node.place(bucket, request.bucket, request.key)
             key = storage_key(partition, request.bucket, request.key)
             if key in self._claims and self._claims[key].token == request.changes[0].value:
                 self.intercepts(key, request, bucket.w, TURN_MS, reply)
             else:
                 release = partial(ForwardPut, remaining_ms=TURN_MS, ring_version=view.version, request=request)
-                ask(coordinator.peers, placement.others, release, TURN_MS, on_answers)
+                ask(node.peers, placement.others, release, TURN_MS, on_answers)
 
         return on_result
 
@@ -184,7 +182,7 @@ class Claims:
 
     def awaits_release(self) -> bool:
         newest = next(reversed(self._claims.values()), None)
-        return newest is not None and self._coordinator.ports.clock.monotonic_ms() < newest.since_ms + newest.holds_ms
+        return newest is not None and self._node.ports.clock.monotonic_ms() < newest.since_ms + newest.holds_ms
 
     def intercepts(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> bool:
         """True if `request`, which has changes, is answered here."""
@@ -200,7 +198,7 @@ class Claims:
             reply(_LAPSED)
             return True
         if claim is not None and not is_held and _conflicts(request, claim):
-            if self._coordinator.ports.clock.monotonic_ms() < claim.since_ms + claim.holds_ms:
+            if self._node.ports.clock.monotonic_ms() < claim.since_ms + claim.holds_ms:
                 reply(_WAIT)
                 return True
             self._drop(key)
@@ -211,7 +209,7 @@ class Claims:
 
     def holding(self, key: bytes, timeout_ms: int, reply: PutReply) -> PutReply:
         """The `reply` for a write that names the key's claim. Other claims wait for it, and then for the release."""
-        claim, clock = self._claims[key], self._coordinator.ports.clock
+        claim, clock = self._claims[key], self._node.ports.clock
 
         def on_result(result: PutResult | Failure) -> None:
             claim.holds_ms = int(clock.monotonic_ms() - claim.since_ms) + HOLD_MS
@@ -221,8 +219,8 @@ class Claims:
         return on_result
 
     def _grant(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> None:
-        coordinator, change = self._coordinator, request.changes[0]
-        now_ms = coordinator.ports.clock.monotonic_ms()
+        node, change = self._node, request.changes[0]
+        now_ms = node.ports.clock.monotonic_ms()
         oldest = next(iter(self._claims), None)
         if oldest is not None and oldest != key and self._claims[oldest].since_ms + KEPT_MS < now_ms:
             self._drop(oldest)
@@ -233,16 +231,14 @@ class Claims:
             reply(refusal)
             return
         self._drop(key)  # An earlier attempt of the same move.
-        far_ms = int(
-            coordinator.peers.patience_ms(coordinator.view.placement_of(key).all_replicas)
-        )  # For `moved_copies`.
-        turns = MoveTurns(coordinator, key, TURN_MS + far_ms)
+        far_ms = int(node.peers.patience_ms(node.view.placement_of(key).all_replicas))  # For `moved_copies`.
+        turns = MoveTurns(node, key, TURN_MS + far_ms)
         claim = _Claim(change.value, change.action == CLAIM_SOURCE, now_ms, turns)
         self._claims[key] = claim
         behind = PutRequest(request.bucket, request.key, changes=(change,))
 
         def left_ms() -> int:
-            return max(1, int(now_ms + timeout_ms - coordinator.ports.clock.monotonic_ms()))
+            return max(1, int(now_ms + timeout_ms - node.ports.clock.monotonic_ms()))
 
         def on_turns(refusal: Failure | None) -> None:
             if self._claims.get(key) is not claim:
@@ -253,23 +249,23 @@ class Claims:
             elif result := self._granted(key, claim):
                 reply(result)
             else:
-                coordinator.queues.do(key, behind, w, left_ms(), reply)
+                node.queues.do(key, behind, w, left_ms(), reply)
 
-        if not coordinator.view.bucket_of(key).serialised:
-            claim.holds_ms += first_region_ms(coordinator, request, coordinator.view.placement_of(key))
+        if not node.view.bucket_of(key).serialised:
+            claim.holds_ms += first_region_ms(node, request, node.view.placement_of(key))
             run(claim.turns.take(claim.is_source, left_ms), on_turns)
         else:
             on_turns(None)
 
     def _granted(self, key: bytes, claim: _Claim) -> PutResult | None:
         """The reply to a claim. None: it has to read the replicas, or wait for a write that may take the value."""
-        if claim.is_source and key in self._coordinator.queues.waiting:
+        if claim.is_source and key in self._node.queues.waiting:
             return None
         if not (claim.is_source and claim.turns.own.is_held):
             return _YES
         agreed = claim.turns.own.agreed_digest(1)
         try:
-            record, _, digest = self._coordinator.storage.records.previous(key)
+            record, _, digest = self._node.storage.records.previous(key)
         except StorageError:
             return None
         is_agreed = agreed != NO_PREVIOUS and agreed == (ABSENT_DIGEST if record is None else digest)
@@ -281,7 +277,7 @@ class Claims:
 
     def _cannot_be_removed(self, key: bytes) -> Failure | None:
         """A reset is refused if its marks do not fit (`node.crdt.sums`). A move must learn that before it copies."""
-        storage = self._coordinator.storage
+        storage = self._node.storage
         try:
             record, marker, _ = storage.records.previous(key)
             if record is not None and is_paged(record):

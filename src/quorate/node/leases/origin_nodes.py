@@ -36,7 +36,7 @@ from quorate.node.leases.takes import Take
 from quorate.node.store import KEEPS_CHANGING
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 AWAITED_NOTICES_MAX: Final = 3
 """For one request. If its data has changed after each, it takes nothing, and fails with `KEEPS_CHANGING`."""
@@ -54,15 +54,15 @@ log = logging.getLogger(__name__)
 class _Attempt:
     """One attempt at a pop or GETDEL, at its taker."""
 
-    def __init__(self, coordinator: Coordinator, asked: PutRequest, origin_node: OriginNode, has_left: HasLeft) -> None:
+    def __init__(self, node: Router, asked: PutRequest, origin_node: OriginNode, has_left: HasLeft) -> None:
         self.request = replace(asked, origin_node=origin_node)
         self.has_left = has_left
         self.notice: Notice | None = None
         """The latest."""
-        self._coordinator = coordinator
+        self._node = node
         self._asked = asked
-        self._since_ms = coordinator.ports.clock.monotonic_ms()
-        self._ring = coordinator.view.ring
+        self._since_ms = node.ports.clock.monotonic_ms()
+        self._ring = node.view.ring
 
     def resolve(self, failure: Failure, timeout_ms: int, reply: PutReply) -> None:
         """The attempt has failed. Reply with what the notice, or its absence, shows of the outcome."""
@@ -78,16 +78,16 @@ class _Attempt:
 
     def _try_again(self, failure: Failure, timeout_ms: int, reply: PutReply) -> None:
         """Nothing was taken. The next attempt has a time limit of its own, so it is the last."""
-        has_time = self._coordinator.ports.clock.monotonic_ms() < self._since_ms + timeout_ms * 2 / 3
+        has_time = self._node.ports.clock.monotonic_ms() < self._since_ms + timeout_ms * 2 / 3
         if has_time and not self._asked.timeout_ms:
-            self._coordinator.put(replace(self._asked, timeout_ms=timeout_ms), reply)
+            self._node.put(replace(self._asked, timeout_ms=timeout_ms), reply)
         else:
             reply(Failure("unavailable", _NO_NOTICE, failure.missing))
 
     async def _settle(self, notice: Notice) -> PutResult | Failure:
-        coordinator, request = self._coordinator, self.request
-        doubt = Doubt(coordinator, request, notice, self._since_ms, self._ring, self.has_left)
-        coordinator.ports.count("takes_in_doubt")
+        node, request = self._node, self.request
+        doubt = Doubt(node, request, notice, self._since_ms, self._ring, self.has_left)
+        node.ports.count("takes_in_doubt")
         result = await doubt.settle()
         if isinstance(result, Failure) and result.kind == "unknown":
             return _with_data(result, request, notice)  # A client that has only closed its side still reads this.
@@ -100,15 +100,15 @@ class _Attempt:
 class OriginNodes:
     """This node as a taker."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: Router) -> None:
+        self._node = node
         self._last = 0
         self._attempts: dict[OriginNode, _Attempt] = {}
         """Those that have no result yet. Each has a `OriginNode` of its own, so a notice for an earlier one is
         refused."""
         self._clients: dict[OriginNode, HasLeft] = {}
         """Those that wait for a reply, by ticket."""
-        dispatch = coordinator.peers.dispatch
+        dispatch = node.peers.dispatch
         dispatch.register({TakeNotice: self._on_notice, TakeNoticeReply: dispatch.on_reply})
 
     def attend(self, request: PutRequest, reply: PutReply, has_left: HasLeft) -> tuple[PutRequest, PutReply]:
@@ -138,7 +138,7 @@ class OriginNodes:
         if has_left is None:  # It has had its reply, so its notice will be refused.
             return asked, reply
         origin_node = self._new_taker()
-        attempt = self._attempts[origin_node] = _Attempt(self._coordinator, asked, origin_node, has_left)
+        attempt = self._attempts[origin_node] = _Attempt(self._node, asked, origin_node, has_left)
 
         def close(result: PutResult | Failure) -> None:
             del self._attempts[origin_node]
@@ -150,11 +150,11 @@ class OriginNodes:
         return attempt.request, close
 
     def _has_notices(self, request: PutRequest) -> bool:
-        return takes_data(request.changes) and not self._coordinator.view.bucket(request.bucket).serialised
+        return takes_data(request.changes) and not self._node.view.bucket(request.bucket).serialised
 
     def _new_taker(self) -> OriginNode:
         self._last += 1
-        return OriginNode(self._coordinator.ports.number, self._coordinator.storage.epochs.born, self._last)
+        return OriginNode(self._node.ports.number, self._node.storage.epochs.born, self._last)
 
     def can_settle(self, request: PutRequest) -> bool:
         """True if this node can learn the outcome of `request` without its coordinator."""
@@ -172,21 +172,21 @@ class OriginNodes:
         return True
 
     def _on_notice(self, member: int, message: TakeNotice, age_ms: float) -> None:
-        if any(origin_node.member != self._coordinator.ports.number for origin_node, _ in message.takes):
+        if any(origin_node.member != self._node.ports.number for origin_node, _ in message.takes):
             raise PeerError("a peer sent the notice of another node's pop")
         sides = [tuple(side) for side in message.sides]
         takes = zip_longest(message.takes, message.versions[: len(message.takes)])
         noted = [
             origin_node for (origin_node, outcomes), take in takes if self.note(origin_node, (outcomes, take), sides)
         ]
-        self._coordinator.peers.send(member, TakeNoticeReply(message.id, noted))
+        self._node.peers.send(member, TakeNoticeReply(message.id, noted))
 
 
 class Notices:
     """Those of one write, at its coordinator."""
 
-    def __init__(self, coordinator: Coordinator, key: bytes) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: Router, key: bytes) -> None:
+        self._node = node
         self._key = key
         self._sent: dict[OriginNode, _Noticed] = {}
         self._noted: dict[OriginNode, _Noticed] = {}
@@ -200,8 +200,8 @@ class Notices:
             if origin_node is None or not _takes(one) or self._noted.get(origin_node) == noticed:
                 continue
             self._sent[origin_node] = noticed
-            is_here = origin_node.member == self._coordinator.ports.number
-            if is_here and self._coordinator.origin_nodes.note(origin_node, noticed, self._sides()):
+            is_here = origin_node.member == self._node.ports.number
+            if is_here and self._node.origin_nodes.note(origin_node, noticed, self._sides()):
                 self._noted[origin_node] = noticed
             else:
                 self._due[origin_node] = one, noticed
@@ -222,7 +222,7 @@ class Notices:
 
     def send(self, timeout_ms: int, done: Callable[[list[WaitingRequest], Failure], None]) -> None:
         """`done` gets the requests that must take nothing, and why. The others have their outcomes worked out again."""
-        peers, counts = self._coordinator.peers, self._counts
+        peers, counts = self._node.peers, self._counts
         if spent := [
             one for origin_node, (one, _) in self._due.items() if counts.get(origin_node, 0) >= AWAITED_NOTICES_MAX
         ]:
@@ -238,7 +238,7 @@ class Notices:
                         self._noted[origin_node] = due.pop(origin_node)[1]
                         counts[origin_node] = counts.get(origin_node, 0) + 1
             silent = [one for one, _ in due.values()]
-            done(silent, self._coordinator.load.put_failed(_NO_TAKER) if due else _NO_TAKER)
+            done(silent, self._node.load.put_failed(_NO_TAKER) if due else _NO_TAKER)
 
         way_ms = peers.patience_ms([origin_node.member for origin_node in self._due])
         gather = GatherOperation(peers, timeout_ms + way_ms, on_answers)
@@ -247,7 +247,7 @@ class Notices:
     def _messages(self, number: int) -> dict[int, TakeNotice]:
         notices: dict[int, TakeNotice] = {}
         for origin_node, (_, (outcomes, take)) in self._due.items():
-            if origin_node.member != self._coordinator.ports.number:
+            if origin_node.member != self._node.ports.number:
                 sides = [] if take is None else list(map(list, self._sides()))
                 notice = notices.setdefault(origin_node.member, TakeNotice(number, [], [], sides))
                 notice.takes.append((origin_node, outcomes))
@@ -255,7 +255,7 @@ class Notices:
         return notices
 
     def _sides(self) -> list[tuple[int, ...]]:
-        return take_sides(self._coordinator.view.placement_of(self._key))
+        return take_sides(self._node.view.placement_of(self._key))
 
 
 def _never() -> bool:

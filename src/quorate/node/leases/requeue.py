@@ -10,7 +10,7 @@ write from the other side of a partition, it has the time and the lifetime of th
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -21,11 +21,9 @@ from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, encode_record
 from quorate.dynamo.versions.write_rules import Rules
 from quorate.net.waits import pause
+from quorate.node.context import NodeContext
 from quorate.node.crdt.elements import EXPIRY
 from quorate.node.crdt.writes import ElementWrite
-
-if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
 
 _PART_MEMBERS: Final = 1_000
 """A larger record would hold up the event loop."""
@@ -37,18 +35,18 @@ _NOT_STORED: Final = Failure("unknown", "no majority of the key's replicas has c
 class PutBacks:
     """Of one node."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
         self._in_flight = 0
 
     async def put(self, key: bytes, request: PutRequest) -> PutResult | Failure:
         """Its changes assign members, and last perhaps the lifetime. The result has no outcomes."""
-        changes, clock = request.changes, self._coordinator.ports.clock
-        began_ms, ttl_ms = clock.monotonic_ms(), self._coordinator.view.bucket_of(key).ttl_ms
+        changes, clock = request.changes, self._node.ports.clock
+        began_ms, ttl_ms = clock.monotonic_ms(), self._node.view.bucket_of(key).ttl_ms
         if ttl_ms and not request.expiry_ms:  # Later parts must not restart it.
             request = replace(request, expiry_ms=clock.wall_ms() + ttl_ms)
         members, lifetime = (changes[:-1], changes[-1:]) if changes[-1].name == EXPIRY else (changes, ())
-        kept = self._coordinator.storage.hints.in_memory
+        kept = self._node.storage.hints.in_memory
         kept[key] += 1  # A repeat would bring the members back if the tombstone of a later pop were collected.
         self._in_flight += 1
         try:
@@ -64,7 +62,7 @@ class PutBacks:
         return PutResult(EMPTY_CONTEXT, 0)
 
     async def _put_part(self, key: bytes, request: PutRequest, began_ms: float) -> bool:
-        view, body = self._coordinator.view, b""
+        view, body = self._node.view, b""
         while view.serves and not (view.bucket_of(key).serialised or view.is_retired(key)):
             body = body or self._record(request)
             placement = view.placement_of(key)
@@ -74,28 +72,28 @@ class PutBacks:
                 return True
             if not self._may_go_on(began_ms):
                 break
-            await pause(self._coordinator.ports, _RETRY_MS)
+            await pause(self._node.ports, _RETRY_MS)
         return False
 
     def _may_go_on(self, began_ms: float) -> bool:
         most_ms = limits.PUT_BACK_MS_MAX if self._in_flight > limits.ABANDONED_POPS_MAX else limits.ABANDONED_POP_MS_MAX
-        return self._coordinator.ports.clock.monotonic_ms() - began_ms < most_ms
+        return self._node.ports.clock.monotonic_ms() - began_ms < most_ms
 
     def _record(self, request: PutRequest) -> bytes:
         """Empty: there is no new actor yet."""
-        coordinator = self._coordinator
+        node = self._node
         try:
-            actor = coordinator.storage.epochs.mint()
+            actor = node.storage.epochs.mint()
         except Overloaded:
             return b""
         time = (request.context or EMPTY_CONTEXT).time + 1
-        write = ElementWrite(None, actor, time, coordinator.ports.clock.wall_ms(), Rules())
+        write = ElementWrite(None, actor, time, node.ports.clock.wall_ms(), Rules())
         write.apply(request.changes)
         if not write.event.own:
             write.event.expiry_ms, write.event.restarts_ttl = request.expiry_ms, False
         return encode_record(write.result())
 
     async def _send(self, key: bytes, body: bytes, write_replicas: tuple[int, ...]) -> bool:
-        coordinator = self._coordinator
-        timeout_ms = _ATTEMPT_MS + int(2 * coordinator.peers.patience_ms(write_replicas))
-        return await coordinator.cross_region.store_on_majority(key, body, write_replicas, timeout_ms)
+        node = self._node
+        timeout_ms = _ATTEMPT_MS + int(2 * node.peers.patience_ms(write_replicas))
+        return await node.cross_region.store_on_majority(key, body, write_replicas, timeout_ms)

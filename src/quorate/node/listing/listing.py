@@ -76,7 +76,7 @@ from quorate.node.users.users import covers
 from quorate.storage.record_cache import Stored
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 KeysReply = Callable[[KeysPage | Failure], None]
 Place = tuple[int, bytes]
@@ -110,14 +110,14 @@ def decode_cursor(cursor: str, partitions: int) -> tuple[int, bytes]:
 class Listing:
     """One page in the making."""
 
-    def __init__(self, coordinator: Coordinator, replica: Replica, request: KeysRequest, reply: KeysReply) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: Router, replica: Replica, request: KeysRequest, reply: KeysReply) -> None:
+        self._node = node
         self._replica = replica
         self._request = request
         self._reply = reply
         self._limit = min(request.limit, LIST_PAGE_KEYS_MAX)
-        self._timeout_ms = request.timeout_ms or coordinator.ports.options.request_timeout_ms
-        self._started_ms = coordinator.ports.clock.monotonic_ms()
+        self._timeout_ms = request.timeout_ms or node.ports.options.request_timeout_ms
+        self._started_ms = node.ports.clock.monotonic_ms()
         self._deadline_ms = self._started_ms + self._timeout_ms
         self._found: list[bytes] = []
         self._results: list[GetResult] = []
@@ -129,7 +129,7 @@ class Listing:
         """Storage key → the register that this node has listed. A proposal may replace it before the others answer."""
         self._scanned_bytes = 0
         self._begin, self._end = request.prefix + request.start, request.prefix + request.stop if request.stop else b""
-        self._last_partition = coordinator.view.ring.partitions - 1
+        self._last_partition = node.view.ring.partitions - 1
         self._partition = 0
         self._next_key = b""
         self._began = (0, b"")
@@ -156,7 +156,7 @@ class Listing:
     def _begin_walk(self) -> None:
         """Raises `CallerError`."""
         request = self._request
-        partitions = self._coordinator.view.ring.partitions
+        partitions = self._node.view.ring.partitions
         self._partition, self._next_key = decode_cursor(request.cursor, partitions)
         slot = slot_of_tag(request.bucket, request.prefix)
         if slot is not None:
@@ -190,7 +190,7 @@ class Listing:
 
     def _next_window(self) -> None:
         """Ask R replicas of each of the next partitions."""
-        coordinator = self._coordinator
+        node = self._node
         end = min(self._partition + SCAN_PARTITIONS_MAX, self._last_partition + 1)
         positions: dict[int, list[ScanPosition]] = {}
         self._asked = {}
@@ -199,7 +199,7 @@ class Listing:
             if missing:
                 if self._asked:
                     break  # Those before it can be listed, so the page may end there.
-                self._stop(coordinator.peers.failure("unavailable", f"partition {partition} cannot be listed", missing))
+                self._stop(node.peers.failure("unavailable", f"partition {partition} cannot be listed", missing))
                 return
             self._asked[partition] = chosen
             position = self._position(partition)
@@ -209,14 +209,14 @@ class Listing:
 
     def _choose(self, partition: int) -> tuple[list[int], list[int]]:
         """(R replicas for each kind of bucket, those that lack if there are fewer)."""
-        coordinator = self._coordinator
+        node = self._node
         asked: dict[int, bool] = {}
-        for bucket in coordinator.view.listed(self._request.bucket, self._request.among):
+        for bucket in node.view.listed(self._request.bucket, self._request.among):
             placement = bucket.placements[partition]
-            readable = placement.coordinates and not coordinator.bootstrap.may_lack_keys(partition, bucket.scheme)
+            readable = placement.coordinates and not node.bootstrap.may_lack_keys(partition, bucket.scheme)
             readable = readable and not self._replica.abstains(partition, self._request.bucket)
-            chosen = [coordinator.ports.number] if readable else []
-            chosen += coordinator.peers.nearest_first(placement.others, 0)
+            chosen = [node.ports.number] if readable else []
+            chosen += node.peers.nearest_first(placement.others, 0)
             chosen = [member for member in chosen if member not in self._silent]
             missing = [number for number in placement.replicas if number not in chosen]
             if len(chosen) < bucket.r and missing:  # A cluster may have fewer than r nodes.
@@ -241,58 +241,56 @@ class Listing:
         return (partition, key) if key > self._begin else (partition + 1, b"")
 
     def _ask(self, positions: dict[int, list[ScanPosition]]) -> None:
-        coordinator = self._coordinator
+        node = self._node
         # Half of the time at most for those who may turn out to be silent.
-        remaining_ms = int(min(self._deadline_ms - coordinator.ports.clock.monotonic_ms(), self._timeout_ms / 2))
+        remaining_ms = int(min(self._deadline_ms - node.ports.clock.monotonic_ms(), self._timeout_ms / 2))
         if remaining_ms <= 0:
-            self._stop(
-                coordinator.peers.failure("unavailable", "the keys could not be listed in time", list(self._silent))
-            )
+            self._stop(node.peers.failure("unavailable", "the keys could not be listed in time", list(self._silent)))
             return
-        gather = GatherOperation(coordinator.peers, remaining_ms, self._merge)
+        gather = GatherOperation(node.peers, remaining_ms, self._merge)
         questions: dict[int, Message] = {}
         for member, wanted in positions.items():
             message = Scan(
                 gather.id,
                 remaining_ms,
-                coordinator.view.version,
+                node.view.version,
                 self._request.bucket,
                 self._request.prefix,
                 wanted,
                 self._limit - len(self._found) + 1,
-                coordinator.ports.clock.wall_ms(),
+                node.ports.clock.wall_ms(),
                 self._request.reverse,
             )
-            if member == coordinator.ports.number:
+            if member == node.ports.number:
                 try:
                     scanned = self._replica.scan(message)
                     self._keep_registers(scanned)
                     gather.answers[member] = ScanReply(gather.id, Status.OK, scanned)
                 except StorageError:
-                    coordinator.ports.count("scans_failed")
+                    node.ports.count("scans_failed")
             else:
                 questions[member] = message
         gather.send(questions)
 
     def _keep_registers(self, scanned: list[ScannedPartition]) -> None:
         """Keep the records that this node has just listed for a range, if there is room. Raises `StorageError`."""
-        coordinator, name = self._coordinator, self._request.bucket
+        node, name = self._node, self._request.bucket
         self._release_registers()
-        if not (self._request.values and coordinator.view.bucket(name).serialised):
+        if not (self._request.values and node.view.bucket(name).serialised):
             return
         kept = {}
         for listed in scanned:
             for item in listed.keys:
                 key = storage_key(listed.partition, name, item.key)
-                if item.live and item.digest != UNKNOWN_DIGEST and (stored := coordinator.storage.records.read(key)):
+                if item.live and item.digest != UNKNOWN_DIGEST and (stored := node.storage.records.read(key)):
                     kept[key] = stored
         size_bytes = sum(len(stored[2]) for stored in kept.values())
-        if coordinator.load.memory.begin_read(size_bytes):
+        if node.load.memory.begin_read(size_bytes):
             self._scanned, self._scanned_bytes = kept, size_bytes
 
     def _release_registers(self) -> None:
         if self._scanned:
-            self._coordinator.load.memory.end_read(self._scanned_bytes)
+            self._node.load.memory.end_read(self._scanned_bytes)
             self._scanned = {}
 
     def _merge(self, answers: Answers) -> None:
@@ -334,7 +332,7 @@ class Listing:
 
     def _candidates(self, partition: int, merged: list[ScannedKey]) -> list[Candidate]:
         """The keys of `merged` that may be live."""
-        view = self._coordinator.view
+        view = self._node.view
         if view.has_bucket_epochs:
             is_live = view.bucket_epochs.is_live
             merged = [item for item in merged if is_live(split_listed_key(self._request.bucket, item.key)[0])]
@@ -377,24 +375,24 @@ class Listing:
 
     def _read_here(self, partition: int, key: bytes, digest: int) -> GetResult | None:
         """What this node's record holds (a register only with the agreed `digest`); None: ask the others."""
-        coordinator, name = self._coordinator, self._request.bucket
-        if coordinator.ports.number not in self._asked[partition]:
+        node, name = self._node, self._request.bucket
+        if node.ports.number not in self._asked[partition]:
             return None
         stored_key = storage_key(partition, name, key)
         try:
-            stored = self._scanned.get(stored_key) or coordinator.storage.records.read_written(stored_key)
-            if stored is None or (stored[0] != digest and coordinator.view.bucket(name).serialised):
+            stored = self._scanned.get(stored_key) or node.storage.records.read_written(stored_key)
+            if stored is None or (stored[0] != digest and node.view.bucket(name).serialised):
                 return None
             record = decode_record(stored[2])
         except (StorageError, msgspec.DecodeError):
             return None
         self._read_bytes += len(stored[2])
-        bucket = coordinator.view.bucket(name)
+        bucket = node.view.bucket(name)
         if bucket.shows_one:
             record = resolve_last_write_wins(record)
-        now_ms = coordinator.ports.clock.wall_ms()
+        now_ms = node.ports.clock.wall_ms()
         result = result_of(record, stored_key, now_ms, bucket.serialised)
-        return without_unread(coordinator, stored_key, record, result, now_ms)
+        return without_unread(node, stored_key, record, result, now_ms)
 
     def _read(self, keys: list[bytes], found: Found, then: Callable[[], None]) -> None:
         """Read `keys` with a quorum, some at a time, and add those that hold a value to `found`."""
@@ -423,10 +421,10 @@ class Listing:
                 else:
                     self._read(later, found, then)
 
-        remaining_ms = max(1, int(self._deadline_ms - self._coordinator.ports.clock.monotonic_ms()))
+        remaining_ms = max(1, int(self._deadline_ms - self._node.ports.clock.monotonic_ms()))
         for key in asked:
             request = GetRequest(*split_listed_key(self._request.bucket, key), 0, remaining_ms)
-            self._coordinator.get(request, lambda result, key=key: on_result(key, result))  # type: ignore[misc]
+            self._node.get(request, lambda result, key=key: on_result(key, result))  # type: ignore[misc]
 
     def _take(self, candidates: list[Candidate], found: Found, reached: Place) -> None:
         """Take what fits into the page, and go on from there or end it."""
@@ -442,18 +440,18 @@ class Listing:
                     reached = self._after(partition, key)
                 break
         self._partition, self._next_key = reached
-        coordinator = self._coordinator
+        node = self._node
         full = len(self._found) >= self._limit or self._read_bytes >= RANGE_BYTES_MAX
-        late = coordinator.ports.clock.monotonic_ms() - self._started_ms >= LIST_PAGE_MS
+        late = node.ports.clock.monotonic_ms() - self._started_ms >= LIST_PAGE_MS
         if self._partition > self._last_partition or full or late or not self._count_bytes():
             self._answer(self._page())
         else:
-            coordinator.ports.scheduler.call_soon(self._next_window)
+            node.ports.scheduler.call_soon(self._next_window)
 
     def _count_bytes(self) -> bool:
         """Others are asked while this node holds what it has read. Is there room for that?"""
         more = self._read_bytes - self._counted_bytes
-        if more and not self._coordinator.load.memory.begin_read(more):
+        if more and not self._node.load.memory.begin_read(more):
             return False
         self._counted_bytes = self._read_bytes
         return True
@@ -472,7 +470,7 @@ class Listing:
 
     def _answer(self, result: KeysPage | Failure) -> None:
         self._release_registers()
-        self._coordinator.load.memory.end_read(self._counted_bytes)
+        self._node.load.memory.end_read(self._counted_bytes)
         self._reply(result)
 
 

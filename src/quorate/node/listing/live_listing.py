@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.replica import Replica
+from quorate.node.context import NodeContext
 from quorate.node.listing.listing import KeysReply, Listing
 from quorate.node.store import KeysPage, KeysRequest
 
@@ -22,10 +22,10 @@ RESTARTS_MAX: Final = 3
 
 
 def list_page(
-    coordinator: Coordinator, replica: Replica, request: KeysRequest, reply: KeysReply, restarts: int = RESTARTS_MAX
+    node: NodeContext, replica: Replica, request: KeysRequest, reply: KeysReply, restarts: int = RESTARTS_MAX
 ) -> None:
-    view = coordinator.view
-    table, tag = view.bucket_epochs, _tag(coordinator, request.bucket)
+    view = node.view
+    table, tag = view.bucket_epochs, _tag(node, request.bucket)
     position, dot, number = request.cursor.partition(".")
     if dot and not (position and number.isdecimal()):
         position = "?"  # `Listing` refuses it as malformed.
@@ -33,25 +33,25 @@ def list_page(
         reply(Failure("caller", REPLACED))
         return
     version = view.version
-    clock = coordinator.ports.clock
-    ends_ms = clock.monotonic_ms() + (request.timeout_ms or coordinator.ports.options.request_timeout_ms)
+    clock = node.ports.clock
+    ends_ms = clock.monotonic_ms() + (request.timeout_ms or node.ports.options.request_timeout_ms)
 
     def on_page(page: KeysPage | Failure) -> None:
         # Replicas with a newer ring refuse a scan, which may have failed the page.
         outdated = view.bucket_epochs is not table or (isinstance(page, Failure) and view.version != version)
         left_ms = int(ends_ms - clock.monotonic_ms())
         if outdated and restarts and left_ms > 0:
-            list_page(coordinator, replica, replace(request, timeout_ms=left_ms), reply, restarts - 1)
-        elif tag != _tag(coordinator, request.bucket):
+            list_page(node, replica, replace(request, timeout_ms=left_ms), reply, restarts - 1)
+        elif tag != _tag(node, request.bucket):
             reply(Failure("caller", REPLACED))
         else:
             reply(replace(page, cursor=page.cursor + tag) if isinstance(page, KeysPage) and page.cursor else page)
 
     stored = request.bucket if request.bucket == ALL_BUCKETS else table.live(request.bucket)
-    Listing(coordinator, replica, replace(request, bucket=stored, cursor=position), on_page).start()
+    Listing(node, replica, replace(request, bucket=stored, cursor=position), on_page).start()
 
 
-def _tag(coordinator: Coordinator, bucket: bytes) -> str:
-    table = coordinator.view.bucket_epochs
+def _tag(node: NodeContext, bucket: bytes) -> str:
+    table = node.view.bucket_epochs
     number = table.swapped if bucket == ALL_BUCKETS else table.entry(bucket).live
     return f".{number}" if number else ""

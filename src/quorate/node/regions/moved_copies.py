@@ -21,13 +21,13 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.base.limits import BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS
 from quorate.dynamo.gossip.gather import Answers
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.ring import shown_region
 from quorate.dynamo.ring.view import Placement
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, answers_until, pause, run, together
+from quorate.node.context import NodeContext
 from quorate.node.leases.leases import are_majorities
 
 _KNOWING: Final = (Status.OK, Status.ABSENT)
@@ -37,28 +37,28 @@ _Homes = dict[str, tuple[int, ...]]
 """Region → the members there that store a key."""
 
 
-def begin_move(coordinator: Coordinator, source: _Name, target: _Name) -> MovedCopy | Failure | None:
+def begin_move(node: NodeContext, source: _Name, target: _Name) -> MovedCopy | Failure | None:
     """See `KeyStore.begin_move`."""
-    view = coordinator.view
+    view = node.view
     if not view.region_of or (view.bucket(source[0]).serialised and view.bucket(target[0]).serialised):
         return None
-    copy = MovedCopy(coordinator, _stored(coordinator, source), _stored(coordinator, target))
+    copy = MovedCopy(node, _stored(node, source), _stored(node, target))
     return (copy.refusal() or copy) if copy.awaited() else None
 
 
-def _stored(coordinator: Coordinator, name: _Name) -> bytes:
-    view, (bucket, key) = coordinator.view, name
+def _stored(node: NodeContext, name: _Name) -> bytes:
+    view, (bucket, key) = node.view, name
     live = view.bucket_epochs.read_as(bucket)
-    return storage_key(coordinator.place(view.bucket(live), live, key)[0], live, key)
+    return storage_key(node.place(view.bucket(live), live, key)[0], live, key)
 
 
 class MovedCopy:
     """Of one move. The keys are storage keys."""
 
-    def __init__(self, coordinator: Coordinator, source: bytes, target: bytes) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: NodeContext, source: bytes, target: bytes) -> None:
+        self._node = node
         self._source, self._target = source, target
-        view, placement = coordinator.view, self._placement()
+        view, placement = node.view, self._placement()
         bucket = view.bucket_of(target)
         self.w = 0 if bucket.serialised else max(bucket.w, majority(bucket.n_max))
         self._written_to = placement.replicas
@@ -74,7 +74,7 @@ class MovedCopy:
         return {region: of_target[region] for region in needed if region not in self._holders}
 
     def refusal(self) -> Failure | None:
-        peers = self._coordinator.peers
+        peers = self._node.peers
         for region, write_replicas in self.awaited().items():
             missing = [member for member in write_replicas if not peers.usable(member)]
             if len(write_replicas) - len(missing) < majority(len(write_replicas)):
@@ -90,7 +90,7 @@ class MovedCopy:
         run(self._store(timeout_ms), reply)
 
     async def _store(self, timeout_ms: int) -> Failure | None:
-        ports, peers = self._coordinator.ports, self._coordinator.peers
+        ports, peers = self._node.ports, self._node.peers
         usual_ms = ports.options.request_timeout_ms + 2 * peers.patience_ms(self._placement().all_replicas)
         self._ends_ms = ports.clock.monotonic_ms() + (timeout_ms or usual_ms)
         while not self._bodies:
@@ -109,8 +109,8 @@ class MovedCopy:
 
     async def _read(self) -> list[bytes]:
         """The distinct records of a majority of the replicas, one of which includes the copy. Empty: it has failed."""
-        coordinator, placement = self._coordinator, self._placement()
-        view, own, left_ms = coordinator.view, coordinator.ports.number, self._left_ms()
+        node, placement = self._node, self._placement()
+        view, own, left_ms = node.view, node.ports.number, self._left_ms()
         if not are_majorities([self._written_to], [one for one in view.names if one not in self._stopped()]):
             return []  # The copy may have been given up with them.
         here: Answers = {own: self._read_here()} if own in placement.write_replicas else {}
@@ -123,28 +123,26 @@ class MovedCopy:
                 placement.sides, knowing + bootstrap
             )
 
-        found = await answers_until(
-            coordinator.ports, coordinator.peers, placement.other_write_replicas, read, left_ms, is_enough
-        )
+        found = await answers_until(node.ports, node.peers, placement.other_write_replicas, read, left_ms, is_enough)
         return (
             list(dict.fromkeys([one.body for one in (here | found).values() if one.body])) if is_enough(found) else []
         )
 
     def _read_here(self) -> ReadReply:
-        storage, key = self._coordinator.storage, self._target
+        storage, key = self._node.storage, self._target
         try:
             stored = storage.records.read_written(key)
         except StorageError:
             return ReadReply(0, Status.FENCED)
-        is_doubted = self._coordinator.view.bucket_of(key).serialised and storage.registers.doubts(key)
+        is_doubted = self._node.view.bucket_of(key).serialised and storage.registers.doubts(key)
         if is_doubted or key in storage.registers.syncing:
             return ReadReply(0, Status.NOT_READY)
-        status = Status.NOT_READY if self._coordinator.bootstrap.may_lack_writes(key) else Status.OK
+        status = Status.NOT_READY if self._node.bootstrap.may_lack_writes(key) else Status.OK
         return ReadReply(0, status, 0, b"" if stored is None else stored[2])
 
     async def _store_in(self, region: str, write_replicas: tuple[int, ...]) -> None:
-        others = [member for member in write_replicas if member != self._coordinator.ports.number]
-        send = partial(self._coordinator.cross_region.store_on_majority, self._target)
+        others = [member for member in write_replicas if member != self._node.ports.number]
+        send = partial(self._node.cross_region.store_on_majority, self._target)
         for body in self._bodies:
             if not await (send(body, others, self._left_ms()) if others else self._store_here(body)):
                 return
@@ -152,19 +150,19 @@ class MovedCopy:
 
     async def _store_here(self, body: bytes) -> bool:
         """This node is the only replica in its region."""
-        coordinator, key = self._coordinator, self._target
+        node, key = self._node, self._target
 
         def merge(resume: Callable[[bool], None]) -> None:
             try:
-                coordinator.storage.merge(key, body, coordinator.view.bucket_of(key), _committed, resume)
+                node.storage.merge(key, body, node.view.bucket_of(key), _committed, resume)
             except StorageError:
                 resume(False)
 
-        return await coordinator.storage.pages.fetched(0, key, body) and await Wait(merge)
+        return await node.storage.pages.fetched(0, key, body) and await Wait(merge)
 
     def _write_replicas(self, key: bytes) -> _Homes:
         """Without the regions that the operator has given up."""
-        view, stopped = self._coordinator.view, self._stopped()
+        view, stopped = self._node.view, self._stopped()
         write_replicas: _Homes = {}
         for member in view.placement_of(key).all_replicas:
             region = view.region_of.get(member, view.region or "")
@@ -174,21 +172,21 @@ class MovedCopy:
         }
 
     def _stopped(self) -> Sequence[int]:
-        transition = self._coordinator.view.joint.transition
+        transition = self._node.view.joint.transition
         return () if transition is None else transition.stopped
 
     def _placement(self) -> Placement:
-        return self._coordinator.view.placement_of(self._target)
+        return self._node.view.placement_of(self._target)
 
     async def _may_retry(self) -> bool:
-        ports = self._coordinator.ports
+        ports = self._node.ports
         if self._left_ms() <= ports.options.retry_ms:
             return False
         await pause(ports, ports.options.retry_ms)
         return True
 
     def _left_ms(self) -> int:
-        return min(max(1, int(self._ends_ms - self._coordinator.ports.clock.monotonic_ms())), REQUEST_TIMEOUT_MAX_MS)
+        return min(max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms())), REQUEST_TIMEOUT_MAX_MS)
 
 
 def _committed(resume: Callable[[bool], None], durable: bool) -> None:

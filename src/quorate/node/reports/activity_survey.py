@@ -8,9 +8,9 @@ from typing import Final, TypeVar
 import msgspec
 
 from quorate.base.keyspace import bucket_name
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, answers, run, together
+from quorate.node.context import NodeContext
 from quorate.node.reports.activity import (
     TOP_MAX,
     HistoryDocument,
@@ -33,14 +33,14 @@ TIMEOUT_MS: Final = 3_000
 class ActivityReports:
     """Implements `node.reports.activity.Activity`. `own_history(since_ms)` gives this node's part of the history."""
 
-    def __init__(self, coordinator: Coordinator, log: CommandLog, own_history: Callable[[int], NodeHistory]) -> None:
-        self._ports = coordinator.ports
-        self._view = coordinator.view
-        self._peers = coordinator.peers
-        self._traffic = coordinator.load.traffic
+    def __init__(self, node: NodeContext, log: CommandLog, own_history: Callable[[int], NodeHistory]) -> None:
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._traffic = node.load.traffic
         self._log = log
         self._own_history = own_history
-        self._large_keys = LargeKeys(coordinator)
+        self._large_keys = LargeKeys(node)
         self._peers.dispatch.register({ActivityAsk: self._on_ask, ActivityReply: self._peers.dispatch.on_reply})
 
     def end_period(self) -> None:

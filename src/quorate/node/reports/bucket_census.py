@@ -25,13 +25,13 @@ from quorate.base.keyspace import bucket_name, prefix_end
 from quorate.base.limits import MIB, SCAN_CHUNK_BYTES
 from quorate.base.ports import Space
 from quorate.base.ranges import STORED_BUCKET_BYTES_MAX
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.dotted_version_vectors import live_siblings
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, answers, pause, run, together
 from quorate.node.buckets.bucket_ranges import bucket_prefix, first_bucket
+from quorate.node.context import NodeContext
 from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.pages.layout import member_bytes
 from quorate.node.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, BucketSize, SizesPage, SizesRequest
@@ -122,12 +122,12 @@ def _position(stored: bytes) -> bytes:
 class BucketCensus:
     """Of one node."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._ports = coordinator.ports
-        self._view = coordinator.view
-        self._peers = coordinator.peers
-        self._rings = coordinator.rings
-        self._commits = coordinator.storage.commits
+    def __init__(self, node: NodeContext) -> None:
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._rings = node.rings
+        self._commits = node.storage.commits
         self._running = 0
         self._work = 0
         self._peers.dispatch.register({CensusAsk: self._on_ask, CensusReply: self._peers.dispatch.on_reply})

@@ -14,7 +14,6 @@ from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.gather import Answers, GatherOperation, ask
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.repair.bootstrap import Bootstrap
@@ -23,6 +22,7 @@ from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Record, decode_record
 from quorate.net.messages import Status
+from quorate.node.context import NodeContext
 from quorate.node.crdt.elements import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, elements_of_type
 from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.membership.current_ring import CurrentRing
@@ -65,7 +65,7 @@ class Inspection:
         rings: CurrentRing,
         storage: NodeStorage,
         bootstrap: Bootstrap,
-        coordinator: Coordinator,
+        node: NodeContext,
         version: str,
         anti_entropy: Callable[[], dict[str, Any]],
         sweep: Callable[[], dict[str, Any]],
@@ -86,8 +86,8 @@ class Inspection:
         self._transfer = transfer
         self._out_of_touch = out_of_touch
         self._lacking = lacking
-        self._region_lag = RegionLag(ports, view, peers, coordinator.cross_region, storage.hints)
-        self._coordinator = coordinator
+        self._region_lag = RegionLag(ports, view, peers, node.cross_region, storage.hints)
+        self._node = node
         self._version = version
         self._started_ms = ports.clock.monotonic_ms()
         self._risks: list[Risk] = []
@@ -263,7 +263,7 @@ class Inspection:
 
     def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin], None]) -> None:
         """Slot, partition, preference list, and every replica's record."""
-        partition, placement = self._coordinator.place(self._view.bucket(bucket), bucket, key)
+        partition, placement = self._node.place(self._view.bucket(bucket), bucket, key)
         stored_key = storage_key(partition, self._view.bucket_epochs.live(bucket), key)
         write_replicas, region_of = (
             tuple(dict.fromkeys((*placement.write_replicas, *placement.all_replicas))),

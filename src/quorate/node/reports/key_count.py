@@ -20,7 +20,6 @@ from quorate.base.errors import StorageError
 from quorate.base.keyspace import bucket_name, is_storage_key, prefix_end, storage_key
 from quorate.base.limits import SCAN_CHUNK_BYTES
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
@@ -28,6 +27,7 @@ from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, answers, pause, run, together
 from quorate.node.buckets.bucket_ranges import first_bucket
+from quorate.node.context import NodeContext
 from quorate.node.expiry.key_epochs import lives
 from quorate.node.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX
 from quorate.node.reports.key_counts import CountRequest
@@ -49,12 +49,12 @@ class _Tally:
 class KeyCount:
     """Of one node."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._ports = coordinator.ports
-        self._view = coordinator.view
-        self._peers = coordinator.peers
-        self._bootstrap = coordinator.bootstrap
-        self._storage = coordinator.storage
+    def __init__(self, node: NodeContext) -> None:
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._bootstrap = node.bootstrap
+        self._storage = node.storage
         self._running = 0
         self._peers.dispatch.register({CountAsk: self._on_ask, CountReply: self._peers.dispatch.on_reply})
 

@@ -15,9 +15,9 @@ from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.keyspace import bucket_name, split_storage_key, storage_key
 from quorate.base.limits import MIB, SCAN_CHUNK_BYTES
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.waits import admission, pause, run
+from quorate.node.context import NodeContext
 from quorate.node.reports.activity import TOP_MAX, LargeKey, text_of
 from quorate.node.reports.key_summary import KeySummary, summary_of
 from quorate.node.store import got
@@ -36,11 +36,11 @@ GROWN_BYTES_MAX: Final = 2 * MIB
 class LargeKeys:
     """Of one node."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._ports = coordinator.ports
-        self._view = coordinator.view
-        self._peers = coordinator.peers
-        self._load = coordinator.load
+    def __init__(self, node: NodeContext) -> None:
+        self._ports = node.ports
+        self._view = node.view
+        self._peers = node.peers
+        self._load = node.load
         self._found: dict[bytes, KeySummary] = {}
         """By storage key."""
         self._floor_bytes = 0

@@ -38,7 +38,6 @@ from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.quorum.requests import GetRequest, GetResult
@@ -55,6 +54,7 @@ from quorate.node.buckets.bucket_ranges import first_bucket
 from quorate.node.buckets.conversion_rules import revives_elements, settled
 from quorate.node.buckets.revived_elements import without_revived
 from quorate.node.consensus.registers import decode_register, encode_register, trace_in
+from quorate.node.context import NodeContext
 from quorate.node.expiry.key_epochs import lives
 from quorate.node.pages.layout import is_paged, paged_bytes
 from quorate.node.pages.page_set import is_page
@@ -90,7 +90,7 @@ class Restoring:
         peers: Peers,
         load: Load,
         storage: NodeStorage,
-        coordinator: Coordinator,
+        node: NodeContext,
         blocks: BlockWrites,
     ) -> None:
         self._blocks = blocks
@@ -100,8 +100,8 @@ class Restoring:
         self._peers = peers
         self._load = load
         self._storage = storage
-        self._coordinator = coordinator
-        self._cross_region = coordinator.cross_region
+        self._node = node
+        self._cross_region = node.cross_region
         self._batches = 0
 
     def begin(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
@@ -114,7 +114,7 @@ class Restoring:
             self._storage.epochs.pass_over(known_epoch, lambda: run(self._look(bucket), reply))
 
     def hold(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
-        held = self._coordinator.write_holds.hold(bucket, duration_ms)
+        held = self._node.write_holds.hold(bucket, duration_ms)
         reply(Admin({"held_ms": duration_ms}) if held else _BUSY)
 
     async def _look(self, bucket: bytes) -> Admin | Failure:
@@ -352,7 +352,7 @@ class Restoring:
     def _read(self, write: _Restored) -> Wait[GetResult | Failure]:
         properties = write.bucket.properties
         request = GetRequest(*write.name, r=max(properties.r, properties.n - properties.w + 1))
-        return Wait(lambda resume: self._coordinator.get(request, resume))
+        return Wait(lambda resume: self._node.get(request, resume))
 
     def _stored(self, write: _Restored) -> Wait[bool]:
         """Send the record to all replicas; do enough of them have it?"""

@@ -7,7 +7,7 @@ report before a second round. So the coordinator asks for an ending (`node.retri
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
@@ -18,25 +18,23 @@ from quorate.dynamo.versions.new_versions import FirstRound
 from quorate.dynamo.versions.record import decode_record
 from quorate.dynamo.versions.version_vectors import join
 from quorate.net.waits import run
+from quorate.node.context import NodeContext
 from quorate.node.retries.deduplication import covered, may_have_dropped_since
 from quorate.node.retries.late_attempts import Question
 from quorate.node.retries.operations import FORGOTTEN, shows
 from quorate.node.retries.repeats import is_repeat
 from quorate.node.retries.retention import may_have_dropped
 
-if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
-
 _INTERRUPTED: Final = "an earlier attempt may have been done, and the search for it was interrupted; retry later"
 
 
 def question_before(
-    coordinator: Coordinator, placement: Placement, key: bytes, request: PutRequest, first: FirstRound | None
+    node: NodeContext, placement: Placement, key: bytes, request: PutRequest, first: FirstRound | None
 ) -> Question | None:
     """What to ask before `request`, or before the second round after `first`. None: nothing."""
     if first is None and (placement.coordinates or not is_repeat(request)):
         return None
-    storage = coordinator.storage
+    storage = node.storage
     try:
         held = (
             storage.records.previous(key)[0]
@@ -57,23 +55,23 @@ def question_before(
 
 
 def unless_ended(
-    coordinator: Coordinator, question: Question, timeout_ms: int, reply: PutReply, go_on: Callable[[int], None]
+    node: NodeContext, question: Question, timeout_ms: int, reply: PutReply, go_on: Callable[[int], None]
 ) -> None:
     """Call `go_on` with the time that is left, or else `reply` with an unknown outcome."""
-    clock, version = coordinator.ports.clock, coordinator.view.version
+    clock, version = node.ports.clock, node.view.version
     ends_ms = clock.monotonic_ms() + timeout_ms
 
     def on_answers(is_complete: bool) -> None:
         left_ms = int(ends_ms - clock.monotonic_ms())
-        refusal = _INTERRUPTED if left_ms <= 0 or coordinator.view.version != version else ""
+        refusal = _INTERRUPTED if left_ms <= 0 or node.view.version != version else ""
         try:
-            if covered(coordinator.storage.endings.of(question.key, question.operations[0]), question.clock):
+            if covered(node.storage.endings.of(question.key, question.operations[0]), question.clock):
                 refusal = FORGOTTEN
         except StorageError:
             refusal = _INTERRUPTED
         if refusal:
-            reply(coordinator.load.put_failed(Failure("unknown", refusal)))
+            reply(node.load.put_failed(Failure("unknown", refusal)))
         else:
             go_on(left_ms)
 
-    run(coordinator.late_attempts.ask(question, timeout_ms), on_answers)
+    run(node.late_attempts.ask(question, timeout_ms), on_answers)

@@ -23,7 +23,7 @@ from quorate.node.retries.repeats import is_repeat, is_within_call, needs_versio
 from quorate.storage.commit_queue import no_waiter
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 _NOT_LOOKED_UP: Final = "an earlier attempt may have been done, and could not be looked up; retry later"
 
@@ -32,7 +32,7 @@ _Found = tuple[list[bytes], list[int]]
 
 
 def catch_up(
-    coordinator: Coordinator,
+    node: Router,
     bucket: BucketView,
     placement: Placement,
     key: bytes,
@@ -41,61 +41,59 @@ def catch_up(
     then: Callable[[int | Failure], None],
 ) -> None:
     """Merge what other replicas hold into this node's record. Then call `then` with the time that is left."""
-    run(_catch_up(coordinator, bucket, placement, key, request, timeout_ms), then)
+    run(_catch_up(node, bucket, placement, key, request, timeout_ms), then)
 
 
 async def _catch_up(
-    coordinator: Coordinator, bucket: BucketView, placement: Placement, key: bytes, request: PutRequest, timeout_ms: int
+    node: Router, bucket: BucketView, placement: Placement, key: bytes, request: PutRequest, timeout_ms: int
 ) -> int | Failure:
-    clock, version = coordinator.ports.clock, coordinator.view.version
+    clock, version = node.ports.clock, node.view.version
     ends_ms = clock.monotonic_ms() + timeout_ms
     optional = not is_repeat(request) or is_within_call(request)
     # Replicas are silent in the first moment of a partition. The write then needs most of its time for fallbacks.
     read_ms = max(1, timeout_ms // (4 if optional else 2))
-    reads = [_read_near(coordinator, bucket, placement, key, read_ms)]
-    if not optional or _lacks_version(coordinator, key, request):
-        reads += [_read_far(coordinator, bucket, replicas, key, timeout_ms) for replicas in placement.far]
+    reads = [_read_near(node, bucket, placement, key, read_ms)]
+    if not optional or _lacks_version(node, key, request):
+        reads += [_read_far(node, bucket, replicas, key, timeout_ms) for replicas in placement.far]
     found = await together(reads)
     paged = [body for bodies, _ in found for body in bodies if may_be_paged(body)]
-    await together([coordinator.storage.pages.fetched(0, key, body) for body in paged])
+    await together([node.storage.pages.fetched(0, key, body) for body in paged])
     if paged and clock.monotonic_ms() > ends_ms:  # These copies may have been deleted and collected by now.
         return Failure("unknown", f"{_NOT_LOOKED_UP}: fetching the key's collection took too long")
     try:
-        for bodies, _ in found if coordinator.view.version == version else ():
+        for bodies, _ in found if node.view.version == version else ():
             for body in bodies:
-                coordinator.storage.merge(key, body, bucket, no_waiter, None)
+                node.storage.merge(key, body, bucket, no_waiter, None)
     except (StorageError, PeerError) as error:
         return Failure("unknown", f"{_NOT_LOOKED_UP}: this node cannot store what the others hold: {error}")
     silent = [member for _, members in found for member in members]
     if silent and not optional:
-        return coordinator.peers.failure("unknown", _NOT_LOOKED_UP, silent)
+        return node.peers.failure("unknown", _NOT_LOOKED_UP, silent)
     return max(1, int(ends_ms - clock.monotonic_ms()))
 
 
-def _lacks_version(coordinator: Coordinator, key: bytes, request: PutRequest) -> bool:
+def _lacks_version(node: Router, key: bytes, request: PutRequest) -> bool:
     """True if the put needs expired elements or retries of the version that was read, perhaps in another region."""
     context = request.context
     if context is None or not needs_version(context):
         return False
     try:
-        record = coordinator.storage.records.previous(key)[0]
+        record = node.storage.records.previous(key)[0]
     except StorageError:
         return False  # The put reports it.
     return record is None or not descends(record.clock, context.clock)
 
 
-def _read_near(
-    coordinator: Coordinator, bucket: BucketView, placement: Placement, key: bytes, timeout_ms: int
-) -> Wait[_Found]:
+def _read_near(node: Router, bucket: BucketView, placement: Placement, key: bytes, timeout_ms: int) -> Wait[_Found]:
     """Read the replicas of this region. `judge` deals with those that are known to be unreachable."""
-    usable = coordinator.peers.usable
+    usable = node.peers.usable
     r = min(bucket.properties.r_before_write, 1 + sum(map(usable, placement.others)))
 
     def start(resume: Callable[[_Found], None]) -> None:
         if r == 1:
             resume(([], []))
             return
-        get = GetOperation(coordinator, bucket, placement, key, r, timeout_ms)
+        get = GetOperation(node, bucket, placement, key, r, timeout_ms)
 
         def on_read(result: GetResult | Failure) -> None:
             # A read of an absent key also fails if replicas answer that are still being filled.
@@ -107,11 +105,9 @@ def _read_near(
     return Wait(start)
 
 
-def _read_far(
-    coordinator: Coordinator, bucket: BucketView, replicas: tuple[int, ...], key: bytes, timeout_ms: int
-) -> Wait[_Found]:
+def _read_far(node: Router, bucket: BucketView, replicas: tuple[int, ...], key: bytes, timeout_ms: int) -> Wait[_Found]:
     """Read the replicas of another region, whose writes may not have arrived here yet. It ends within `timeout_ms`."""
-    peers, version = coordinator.peers, coordinator.view.version
+    peers, version = node.peers, node.view.version
     asked = list(filter(peers.usable, replicas))
     needed = min(len(asked), overlap(len(replicas), bucket.w, bucket.w))
 

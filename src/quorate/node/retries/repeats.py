@@ -37,7 +37,7 @@ from quorate.node.retries.operations import AGE_ASSUMED, FORGOTTEN, age_of, done
 from quorate.node.retries.retention import KEY_IS_FULL, has_long_list, is_full, is_long
 
 if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
+    from quorate.node.router import Router
 
 CUT_OFF: Final = "an earlier attempt may have been done, and the nodes that would know cannot be reached; retry later"
 _NOT_HELD: Final = "no node that answers holds the version that was read; read the key again"
@@ -45,13 +45,13 @@ _CALL_MS_MIN: Final = 2_000
 """A retry counts as part of the first attempt's call for this long, or for twice its own time limit."""
 
 
-def needs_read(coordinator: Coordinator, placement: Placement, key: bytes, request: PutRequest) -> bool:
+def needs_read(node: Router, placement: Placement, key: bytes, request: PutRequest) -> bool:
     """True if this node must read the others first (`repeat_reads`): to judge a repeat, or to find the totals of
     counters or the retries that the context lacks, the expired values that it spares, or a register's sums."""
     if not placement.coordinates:
         return False
     context = request.context
-    if context is not None and (PARTIAL in context.marks or _must_hold_version(coordinator, placement, key, context)):
+    if context is not None and (PARTIAL in context.marks or _must_hold_version(node, placement, key, context)):
         return True
     return is_repeat(request)
 
@@ -67,10 +67,10 @@ def is_repeat(request: PutRequest) -> bool:
 
 
 def judge(
-    coordinator: Coordinator, placement: Placement, key: bytes, found: Previous, request: PutRequest, left_ms: int
+    node: Router, placement: Placement, key: bytes, found: Previous, request: PutRequest, left_ms: int
 ) -> Coordinated | Failure | None:
     """The outcome of `request` if it was done before, or may have been. None: the record that was `found` decides."""
-    record, recent = found[0], coordinator.storage.recent
+    record, recent = found[0], node.storage.recent
     if placement.coordinates and recent.was_replaced(key, record, request):
         if record is None:
             return Failure("unknown", FORGOTTEN)
@@ -89,47 +89,47 @@ def judge(
     if not request.repeated or shows(record, request.operation):
         return None
     if has_long_list(record):
-        bucket = coordinator.view.bucket(request.bucket)
-        if is_full(record, rules_of(coordinator, bucket, placement)):
+        bucket = node.view.bucket(request.bucket)
+        if is_full(record, rules_of(node, bucket, placement)):
             return Failure("unknown", KEY_IS_FULL)
-    if not is_within_call(request) and _is_cut_off(coordinator, placement, request):
+    if not is_within_call(request) and _is_cut_off(node, placement, request):
         return Failure("unknown", CUT_OFF)
-    waited_ms = coordinator.waited_ms(request, left_ms)
+    waited_ms = node.waited_ms(request, left_ms)
     if placement.coordinates and recent.may_be_forgotten(key, record, request, waited_ms):
         return Failure("unknown", FORGOTTEN)
     return None
 
 
 def lacks_version(
-    coordinator: Coordinator, placement: Placement, key: bytes, record: Record | None, request: PutRequest
+    node: Router, placement: Placement, key: bytes, record: Record | None, request: PutRequest
 ) -> Failure | None:
     """The refusal of a put that must build on the version that was read, if its coordinator does not hold that."""
     context = request.context
-    if context is None or not _must_hold_version(coordinator, placement, key, context):
+    if context is None or not _must_hold_version(node, placement, key, context):
         return None
     if shows(record, request.operation) or (record and descends(record.clock, context.clock)):
         return None
-    is_old = (context.time >> LOGICAL_BITS) + EXPIRED_KEPT_MS < coordinator.ports.clock.wall_ms()
-    if is_old and placement.coordinates and all(map(coordinator.peers.usable, placement.others)):
+    is_old = (context.time >> LOGICAL_BITS) + EXPIRED_KEPT_MS < node.ports.clock.wall_ms()
+    if is_old and placement.coordinates and all(map(node.peers.usable, placement.others)):
         return None  # It was deleted and collected, and a retry would not find it either.
     return Failure("unknown" if is_repeat(request) else "unavailable", _NOT_HELD)
 
 
-def _must_hold_version(coordinator: Coordinator, placement: Placement, key: bytes, context: Context) -> bool:
-    return needs_version(context) or _may_miss_a_register(coordinator, placement, key, context)
+def _must_hold_version(node: Router, placement: Placement, key: bytes, context: Context) -> bool:
+    return needs_version(context) or _may_miss_a_register(node, placement, key, context)
 
 
-def _may_miss_a_register(coordinator: Coordinator, placement: Placement, key: bytes, context: Context) -> bool:
+def _may_miss_a_register(node: Router, placement: Placement, key: bytes, context: Context) -> bool:
     """True if the key may have been a register since these totals were read, and this node could not tell.
 
     A register rewrites sums so that totals no longer fit. Only a filled replica sees that (`misses_register_write`).
     """
     if not context.marks or PARTIAL in context.marks:
         return False
-    if placement.coordinates and split_storage_key(key)[0] not in coordinator.bootstrap.partitions:
+    if placement.coordinates and split_storage_key(key)[0] not in node.bootstrap.partitions:
         return False
-    written_ms = (context.time >> LOGICAL_BITS) - coordinator.ports.options.clock_skew_max_ms
-    return 0 < coordinator.rings.left_none_ms >= written_ms
+    written_ms = (context.time >> LOGICAL_BITS) - node.ports.options.clock_skew_max_ms
+    return 0 < node.rings.left_none_ms >= written_ms
 
 
 def _stands_beside_elements(record: Record, request: PutRequest) -> bool:
@@ -151,9 +151,9 @@ def is_within_call(request: PutRequest) -> bool:
     return age_of(request) <= max(_CALL_MS_MIN, 2 * request.timeout_ms)
 
 
-def _is_cut_off(coordinator: Coordinator, placement: Placement, request: PutRequest) -> bool:
+def _is_cut_off(node: Router, placement: Placement, request: PutRequest) -> bool:
     """True if nodes that cannot be reached may have acknowledged a write that replaced an earlier attempt."""
-    peers, bucket = coordinator.peers, coordinator.view.bucket(request.bucket)
+    peers, bucket = node.peers, node.view.bucket(request.bucket)
     needed = overlap(len(placement.replicas), bucket.w, request.w or bucket.w)
     if not placement.coordinates or 1 + sum(map(peers.usable, placement.others)) < needed:
         return True

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from quorate.base.errors import StorageError
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.node.context import NodeContext
 from quorate.node.crdt.removals import is_removal, overlap
 from quorate.node.store import got
-
-if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
 
 
 class Witnesses:
@@ -19,11 +15,11 @@ class Witnesses:
 
     __slots__ = ("_complete", "_missing", "_stored", "needed")
 
-    def __init__(self, coordinator: Coordinator, placement: Placement, key: bytes, needed: int) -> None:
+    def __init__(self, node: NodeContext, placement: Placement, key: bytes, needed: int) -> None:
         self.needed = needed
         self._missing = list(placement.others)
         self._stored = int(placement.coordinates)
-        self._complete = placement.coordinates and not coordinator.bootstrap.may_lack_writes(key)
+        self._complete = placement.coordinates and not node.bootstrap.may_lack_writes(key)
 
     def on_stored(self, member: int, complete: bool) -> None:
         if member in self._missing:
@@ -34,34 +30,34 @@ class Witnesses:
     def suffice(self) -> bool:
         return self._complete and self._stored >= self.needed
 
-    def may_suffice(self, coordinator: Coordinator) -> bool:
+    def may_suffice(self, node: NodeContext) -> bool:
         """True if they would suffice once every replica that can be reached has stored the write."""
         usable = 0
         for member in self._missing:
-            usable += int(coordinator.peers.usable(member))
+            usable += int(node.peers.usable(member))
         return (self._complete or usable > 0) and self._stored + usable >= self.needed
 
 
 def witnesses_of(
-    coordinator: Coordinator, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
+    node: NodeContext, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
 ) -> Witnesses | None:
     """The count for `request`, which `needs_replica`; None if its own quorum already ensures that."""
     if request.strict or bucket.is_strict(placement):
         return None
     if is_removal(request):
-        witnesses = Witnesses(coordinator, placement, key, overlap(len(placement.replicas), bucket.w, w))
-        if witnesses.may_suffice(coordinator) or not _holds_value(coordinator, key):
+        witnesses = Witnesses(node, placement, key, overlap(len(placement.replicas), bucket.w, w))
+        if witnesses.may_suffice(node) or not _holds_value(node, key):
             return witnesses
-        return Witnesses(coordinator, placement, key, 1)
+        return Witnesses(node, placement, key, 1)
     # One replica is enough for a value that expires: what it misses stays as a sibling, and nothing deleted returns.
-    if placement.coordinates and not coordinator.bootstrap.holds_back(key[0] << 8 | key[1], bucket.scheme):
+    if placement.coordinates and not node.bootstrap.holds_back(key[0] << 8 | key[1], bucket.scheme):
         return None
-    return Witnesses(coordinator, placement, key, 1)
+    return Witnesses(node, placement, key, 1)
 
 
-def _holds_value(coordinator: Coordinator, key: bytes) -> bool:
+def _holds_value(node: NodeContext, key: bytes) -> bool:
     try:
-        record = coordinator.storage.records.previous(key)[0]
+        record = node.storage.records.previous(key)[0]
     except StorageError:
         return False
-    return got(record, 0, coordinator.ports.clock.wall_ms()).found
+    return got(record, 0, node.ports.clock.wall_ms()).found

@@ -15,10 +15,10 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from quorate.base import limits
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.record_types import CommitRecord, KeyName, Step
 from quorate.net.waits import Wait, run, together
+from quorate.node.context import NodeContext
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.protocol import APPLY, FORGET
 from quorate.node.transactions.steps import send, send_to_all
@@ -45,8 +45,8 @@ class _Primary:
 class OwnMarks:
     """Tracks the commit records that this node has written, until it has removed them."""
 
-    def __init__(self, coordinator: Coordinator, backup_pause: BackupPause) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: NodeContext, backup_pause: BackupPause) -> None:
+        self._node = node
         self._backup_pause = backup_pause
         self._primaries: dict[KeyName, _Primary] = {}
         """The primary keys with commit records to remove, oldest first."""
@@ -80,7 +80,7 @@ class OwnMarks:
             finished.append(transaction)
 
     def _entry(self, primary: KeyName, renews: bool = False, removed: Sequence[int] = ()) -> _Primary:
-        ports, known = self._coordinator.ports, self._primaries.get(primary)
+        ports, known = self._node.ports, self._primaries.get(primary)
         if known is None:
             known = self._primaries[primary] = _Primary(ports.clock.monotonic_ms())
         elif renews:
@@ -96,7 +96,7 @@ class OwnMarks:
         return known
 
     def _look(self) -> None:
-        ports, due = self._coordinator.ports, list[tuple[KeyName, _Primary]]()
+        ports, due = self._node.ports, list[tuple[KeyName, _Primary]]()
         old_ms = ports.clock.monotonic_ms() - FORGET_AFTER_MS
         for primary, known in self._primaries.items():
             if known.since_ms > old_ms:
@@ -119,7 +119,7 @@ class OwnMarks:
 
     async def _forget(self, primary: KeyName, known: _Primary) -> None:
         finished, mark = known.finished, known.unsynced
-        if mark is not None and await send_to_all(self._coordinator, mark.keys, Step(APPLY, mark.transaction)):
+        if mark is not None and await send_to_all(self._node, mark.keys, Step(APPLY, mark.transaction)):
             finished.append(mark.transaction)
         if finished:
-            await send(self._coordinator, PutRequest(*primary, step=Step(FORGET, finished=tuple(finished))))
+            await send(self._node, PutRequest(*primary, step=Step(FORGET, finished=tuple(finished))))

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.requests import GetResult, PutReply, PutRequest, PutResult
 from quorate.dynamo.versions.record_types import CommitRecord, Context, Intent, KeyName, Step
 from quorate.net.waits import pause, run
@@ -22,6 +21,7 @@ from quorate.node.buckets.live_buckets import is_refusal
 from quorate.node.consensus.watches import Watches
 from quorate.node.crdt.changes import IF_UNCHANGED, Outcomes, long_write_ms
 from quorate.node.pages.replica.tree_builder import TreeBuilder
+from quorate.node.router import Router
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.commit_records import FORGET_AFTER_MS, OwnMarks
 from quorate.node.transactions.protocol import (
@@ -54,23 +54,23 @@ _TOO_MANY_NAMES: Final = f"the names of a transaction's keys have at most {limit
 class Committer:
     """Implements `node.transactions.protocol.Transactions`."""
 
-    def __init__(self, coordinator: Coordinator, backup_pause: BackupPause) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: Router, backup_pause: BackupPause) -> None:
+        self._node = node
         self._backup_pause = backup_pause
-        self._guess = partial(guess, coordinator)
-        self.watches = Watches(coordinator)
-        self._builder = TreeBuilder(coordinator)
-        self._marks = OwnMarks(coordinator, backup_pause)
+        self._guess = partial(guess, node)
+        self.watches = Watches(node)
+        self._builder = TreeBuilder(node)
+        self._marks = OwnMarks(node, backup_pause)
 
     def commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
         if sum([len(write.bucket) + len(write.key) for write in request.writes]) > limits.COMMIT_NAMES_BYTES_MAX:
             reply(Failure("caller", _TOO_MANY_NAMES))
             return
-        if self._coordinator.view.has_bucket_epochs:
+        if self._node.view.has_bucket_epochs:
             writes = [replace(write, bucket=self._live(_name(write))[0]) for write in request.writes]
             reads = {self._live(key): seen for key, seen in request.reads.items()}
             request = request._replace(writes=writes, reads=reads)
-        commit = _Commit(self._coordinator, request, self._distance_ms())
+        commit = _Commit(self._node, request, self._distance_ms())
         run(self._backup_pause.outside(partial(self._run, commit, reply)), _ignore)
 
     def guess(self, key: KeyName) -> GetResult | None:
@@ -80,30 +80,28 @@ class Committer:
         self, key: KeyName, ticket: int, lease_ms: int, may_guess: bool, reply: Callable[[GetResult | None], None]
     ) -> None:
         most_ms = max(lease_ms, limits.INTENT_WAIT_MS_MAX)
-        step = Step(
-            RESERVE, self._coordinator.ports.number, ticket, lease_ms=min(lease_ms + self._distance_ms(), most_ms)
-        )
+        step = Step(RESERVE, self._node.ports.number, ticket, lease_ms=min(lease_ms + self._distance_ms(), most_ms))
         request = PutRequest(*self._live(key), w=int(may_guess), timeout_ms=2 * most_ms, step=step)
-        self._coordinator.put(request, lambda answer: reply(answer.before if isinstance(answer, PutResult) else None))
+        self._node.put(request, lambda answer: reply(answer.before if isinstance(answer, PutResult) else None))
 
     def release(self, keys: Sequence[KeyName], ticket: int) -> None:
-        run(send_to_all(self._coordinator, [self._live(key) for key in keys], Step(RELEASE, ticket=ticket)), _ignore)
+        run(send_to_all(self._node, [self._live(key) for key in keys], Step(RELEASE, ticket=ticket)), _ignore)
 
     def _live(self, key: KeyName) -> KeyName:
         """Add the live epoch to the bucket's name, so that intents stay valid if the bucket is deleted or replaced."""
-        view = self._coordinator.view
+        view = self._node.view
         return (view.bucket_epochs.live(key[0]), key[1]) if view.has_bucket_epochs else key
 
     def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
-        coordinator = self._coordinator
-        born, version = coordinator.storage.epochs.born, coordinator.view.version
+        node = self._node
+        born, version = node.storage.epochs.born, node.view.version
         # All attempts must name the same bucket epoch. A repeat with only the bucket's name would be refused.
         request = replace(request, bucket=self._live(_name(request))[0])
-        request, close = coordinator.deliveries.open(request, _ignore, born, version)
+        request, close = node.deliveries.open(request, _ignore, born, version)
         return request, lambda: close(None)
 
     def inquiry(self, labelled: PutRequest) -> PutRequest:
-        view, delivery = self._coordinator.view, labelled.delivery
+        view, delivery = self._node.view, labelled.delivery
         assert delivery is not None, "it has a label"
         # Only a change of `conflicts` drops completion records, and every member knows of such a change.
         version = view.version if view.conflicts_version <= delivery.ring_version else delivery.ring_version
@@ -112,13 +110,13 @@ class Committer:
         return PutRequest(*_name(labelled), context=never, delete=True, condition=IF_UNCHANGED, delivery=delivery)
 
     def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
-        return self._coordinator.origin_nodes.attend(request, reply, has_left)
+        return self._node.origin_nodes.attend(request, reply, has_left)
 
     def bucket_epoch(self, bucket: bytes) -> int:
-        return self._coordinator.view.bucket_epochs.entry(bucket).live
+        return self._node.view.bucket_epochs.entry(bucket).live
 
     def receipts_last_ms(self) -> int:
-        return max(self._coordinator.ports.options.grace_ms, limits.COLLECT_QUIET_MS) // 2
+        return max(self._node.ports.options.grace_ms, limits.COLLECT_QUIET_MS) // 2
 
     def builder(self) -> TreeBuilder | None:
         return self._builder if self._builder.fanout else None
@@ -128,10 +126,10 @@ class Committer:
 
     def _distance_ms(self) -> int:
         """Return the extra time that a commit's round trips may take because members are far away."""
-        return int(4 * self._coordinator.peers.patience_ms(self._coordinator.view.other_numbers))
+        return int(4 * self._node.peers.patience_ms(self._node.view.other_numbers))
 
     async def _run(self, commit: _Commit, reply: Callable[[CommitResult | Failure], None]) -> None:
-        coordinator, intent, marks = self._coordinator, commit.intent, self._marks
+        node, intent, marks = self._node, commit.intent, self._marks
         unsynced, syncs_later = marks.unsynced(intent.primary), False
         result = await commit.prepare()
         if result is None:
@@ -149,12 +147,12 @@ class Committer:
         is_long = commit.changes_max > limits.CHANGES_PER_TURN_MAX
         replies_first = len(commit.prepared) <= limits.FAN_OUT_REQUESTS_MAX and not is_long
         if replies_first:
-            coordinator.ports.scheduler.call_soon(partial(reply, result))
-        timeout_ms = long_write_ms(coordinator.ports.options.request_timeout_ms, commit.changes_max) if is_long else 0
+            node.ports.scheduler.call_soon(partial(reply, result))
+        timeout_ms = long_write_ms(node.ports.options.request_timeout_ms, commit.changes_max) if is_long else 0
         # Intents that write nothing are discarded, which takes no sync.
         action = APPLY if done and commit.written else DISCARD
         step = Step(action, intent.transaction, lease_ms=FORGET_AFTER_MS if syncs_later else 0)
-        resolved = await send_to_all(coordinator, commit.prepared, step, timeout_ms)
+        resolved = await send_to_all(node, commit.prepared, step, timeout_ms)
         if done and resolved and not syncs_later:
             marks.on_finished(intent.primary, intent.transaction)
         if not replies_first:
@@ -164,19 +162,19 @@ class Committer:
 class _Commit:
     """One attempt to commit a transaction. Each attempt has its own transaction id."""
 
-    def __init__(self, coordinator: Coordinator, request: CommitRequest, distance_ms: int) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: Router, request: CommitRequest, distance_ms: int) -> None:
+        self._node = node
         self._request = request
         self._outcomes: list[Outcomes] = []
-        self._ring_version = coordinator.view.version
-        self._since_began = _stopwatch(coordinator)
+        self._ring_version = node.view.version
+        self._since_began = _stopwatch(node)
         self._primary = primary = primary_of(request.writes)
         assert primary.context is not None, "the primary was read"
         keys = len(request.writes) + len(request.reads)
         patience_ms = limits.INTENT_PATIENCE_MS + keys + distance_ms + request.waited_ms
         if keys > limits.ATOMIC_COMMAND_KEYS_MAX:
             patience_ms = limits.COMMIT_MS_MAX  # Background recovery must not abort a large transaction.
-        ports = coordinator.ports
+        ports = node.ports
         self.intent = Intent(ports.rng.below(1 << 63), ports.number, _name(primary), primary.context.clock, patience_ms)
         self.written = tuple([_name(write) for write in request.writes if write is not primary])
         """The keys whose intents hold a write."""
@@ -199,7 +197,7 @@ class _Commit:
         for at in range(0, len(puts), limits.FAN_OUT_REQUESTS_MAX):
             chunk = puts[at : at + limits.FAN_OUT_REQUESTS_MAX]
             insists = at > 0 or (request.ticket > 0 and len(puts) > len(chunk))
-            answers = await send_some(self._coordinator, chunk, insists)
+            answers = await send_some(self._node, chunk, insists)
             if (result := self._note_answers(chunk, answers)) is not None:
                 return result
         return None
@@ -227,33 +225,33 @@ class _Commit:
         """Write the primary. If that gets no answer, find out whether it was written."""
         if self._since_began() > limits.COMMIT_MS_MAX:
             return _AGAIN  # The tombstone of an abort could have been collected by now.
-        table = self._coordinator.view.bucket_epochs
+        table = self._node.view.bucket_epochs
         if table.changed and any(table.is_retired(bucket) for bucket, _ in self.prepared):
             return _AGAIN
         step = Step(COMMIT, self.intent.transaction, self._request.ticket, keys=self.written, finished=finished)
-        since_sent = _stopwatch(self._coordinator)
-        answer: Answer = await send(self._coordinator, replace(self._primary, step=step))
+        since_sent = _stopwatch(self._node)
+        answer: Answer = await send(self._node, replace(self._primary, step=step))
         if isinstance(answer, PutResult):
             return CommitResult(True, self._outcomes) if answer.done else _refused([self._primary])
         if answer.kind != "unknown":
             return _AGAIN if is_refusal(answer) else answer
         while since_sent() < limits.ISOLATED_MS_MAX:
-            verdict = await ask_primary(self._coordinator, self.intent, CONCLUDE)
+            verdict = await ask_primary(self._node, self.intent, CONCLUDE)
             if verdict == COMMITTED:
                 return CommitResult(True, self._outcomes)
             if verdict == ABORTED:
                 return _AGAIN if self._mark_would_remain(since_sent()) else answer
-            await pause(self._coordinator.ports, _RETRY_MS)
+            await pause(self._node.ports, _RETRY_MS)
         return answer
 
     def _mark_would_remain(self, sent_ms_ago: float) -> bool:
         """True if a commit record would still exist. It is removed when old, or by a change of `conflicts` and back."""
-        return sent_ms_ago < limits.COMMIT_MARK_KEPT_MS / 2 and self._coordinator.view.version < self._ring_version + 2
+        return sent_ms_ago < limits.COMMIT_MARK_KEPT_MS / 2 and self._node.view.version < self._ring_version + 2
 
 
-def _stopwatch(coordinator: Coordinator) -> Callable[[], float]:
+def _stopwatch(node: Router) -> Callable[[], float]:
     """Return a function that gives the elapsed time by the faster clock: the monotonic one may stop in a suspend."""
-    clock = coordinator.ports.clock
+    clock = node.ports.clock
     monotonic_ms, wall_ms = clock.monotonic_ms(), clock.wall_ms()
     return lambda: max(clock.monotonic_ms() - monotonic_ms, clock.wall_ms() - wall_ms)
 

@@ -12,12 +12,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX, INTENT_PATIENCE_MS, INTENT_WAIT_MS_MAX
 from quorate.dynamo.quorum.requests import GetRequest, PutRequest
 from quorate.dynamo.versions.record_types import Step
+from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.transactions.intents import DONE, REFUSED
 from quorate.node.transactions.protocol import (
@@ -32,9 +33,6 @@ from quorate.node.transactions.protocol import (
     WRITE,
     is_ordinary,
 )
-
-if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
 
 _LOOK_INTERVAL_MS: Final = 250
 _BUSY: Final = Failure("overloaded", "too many requests wait for a transaction on this key", [], 100)
@@ -51,8 +49,8 @@ class _Turn(NamedTuple):
 class LockTable:
     """Decides which of a key's queued requests may run, and keeps the others until the lock or intent is gone."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
         self._turns: dict[bytes, _Turn] = {}
         self.blocked: dict[bytes, list[WaitingRequest]] = {}
         """Storage key → the requests that found an intent. They run again when the intent is resolved."""
@@ -90,12 +88,12 @@ class LockTable:
 
         Even a write with a short time limit does not stop a transaction that has only just taken the key.
         """
-        timeout_ms: int = write.request.timeout_ms or self._coordinator.ports.options.request_timeout_ms
+        timeout_ms: int = write.request.timeout_ms or self._node.ports.options.request_timeout_ms
         least_ms = min(since_ms, write.ends_ms - timeout_ms) + INTENT_PATIENCE_MS
         return max(least_ms, write.ends_ms - min(INTENT_PATIENCE_MS, timeout_ms // 2))
 
     def _is_possible(self, one: WaitingRequest, step: Step) -> bool:
-        if self._coordinator.storage.registers.frozen and step.action not in (CHECK, RESERVE, RELEASE, WRITE):
+        if self._node.storage.registers.frozen and step.action not in (CHECK, RESERVE, RELEASE, WRITE):
             one.answer(_BACKING_UP)
         return not one.answered
 
@@ -106,7 +104,7 @@ class LockTable:
         is_own = turn is not None and step is not None and turn.ticket == step.ticket
         if step is None or step.action == RESERVE or (step.action == WRITE and not is_own):
             if step is not None and step.action == RESERVE and (turn is None or step.ticket <= turn.ticket):
-                last = turn or _Turn(0, [], self._coordinator.ports.clock.monotonic_ms())
+                last = turn or _Turn(0, [], self._node.ports.clock.monotonic_ms())
                 self._begin_turn(key, _Turn(step.ticket, last.waiting, last.since_ms), step)
             elif turn is not None and not isinstance(one.request, GetRequest):
                 self._hold(one, turn.waiting)
@@ -125,7 +123,7 @@ class LockTable:
 
     def _begin_turn(self, key: bytes, turn: _Turn, step: Step) -> None:
         """Lock the key. A lease beyond `INTENT_WAIT_MS_MAX` lasts only while the holder's node is connected."""
-        scheduler, holder = self._coordinator.ports.scheduler, step.transaction
+        scheduler, holder = self._node.ports.scheduler, step.transaction
 
         def wait(left_ms: int, most_ms: int) -> None:
             scheduler.call_later(min(left_ms, most_ms), lambda: look(left_ms - most_ms))
@@ -133,10 +131,10 @@ class LockTable:
         def look(left_ms: int) -> None:
             if self._turns.get(key) is not turn:
                 return
-            if left_ms > 0 and self._coordinator.peers.connected(holder):
+            if left_ms > 0 and self._node.peers.connected(holder):
                 wait(left_ms, _LOOK_INTERVAL_MS)
             else:
-                self._coordinator.queues.resume(key, self._end_turn(key))
+                self._node.queues.resume(key, self._end_turn(key))
 
         self._turns[key] = turn
         wait(step.lease_ms, INTENT_WAIT_MS_MAX)
@@ -145,9 +143,9 @@ class LockTable:
         def look() -> None:
             turn = self._turns.get(key)
             if turn is not None and turn.waiting is met.waiting and not write.answered:
-                self._coordinator.queues.resume(key, self._end_turn(key))
+                self._node.queues.resume(key, self._end_turn(key))
 
-        ports = self._coordinator.ports
+        ports = self._node.ports
         wait_ms = self.patient_until_ms(write, met.since_ms) - ports.clock.monotonic_ms()
         ports.scheduler.call_later(max(0.0, wait_ms), look)
 

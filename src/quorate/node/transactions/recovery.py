@@ -14,11 +14,11 @@ from typing import Any, Final
 
 from quorate.base import limits
 from quorate.base.keyspace import split_storage_key
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.record_types import CommitRecord, Intent, KeyName, Pending, Step
 from quorate.net.waits import Wait, pause, run, together
 from quorate.node.crdt.key_queues import WaitingRequest
+from quorate.node.router import Router
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.intents import Blocked
 from quorate.node.transactions.protocol import (
@@ -44,15 +44,15 @@ _ASK_INTERVAL_MS_MAX: Final = 50
 class Recovery:
     """Resolves the intents and removes the commit records that other coordinators have left in this node's keys."""
 
-    def __init__(self, coordinator: Coordinator, backup_pause: BackupPause) -> None:
-        self._coordinator = coordinator
-        self._ports = coordinator.ports
+    def __init__(self, node: Router, backup_pause: BackupPause) -> None:
+        self._node = node
+        self._ports = node.ports
         self._backup_pause = backup_pause
-        self._open = coordinator.storage.registers.open
+        self._open = node.storage.registers.open
         self._unblocking: set[bytes] = set()
         self._seen_ms: dict[tuple[bytes, int], float] = {}
         """(storage key, transaction) → when the background check first saw its intent or commit record."""
-        coordinator.lock_table.on_blocked = self._on_blocked
+        node.lock_table.on_blocked = self._on_blocked
 
     def start(self) -> None:
         self._ports.scheduler.call_later(LOOK_INTERVAL_MS, lambda: run(self._look(), lambda _: self.start()))
@@ -71,7 +71,7 @@ class Recovery:
             for mark in marks:
                 intent = Intent(mark.transaction, self._ports.number, _name(key), NO_VERSION)
                 verdict = await self._verdict(intent, CHECK)
-                if verdict is None or not await send_to_all(self._coordinator, mark.keys, _resolution(intent, verdict)):
+                if verdict is None or not await send_to_all(self._node, mark.keys, _resolution(intent, verdict)):
                     return False
             return True
 
@@ -85,7 +85,7 @@ class Recovery:
             run(self._unblock(key), lambda _: self._unblocking.discard(key))
 
     async def _unblock(self, key: bytes) -> None:
-        blocked, delay_ms = self._coordinator.lock_table.blocked, _ASK_AFTER_MS
+        blocked, delay_ms = self._node.lock_table.blocked, _ASK_AFTER_MS
         transaction, since_ms = -1, 0.0
         while waiting := [one for one in blocked.get(key, ()) if not one.answered]:
             intent: Intent = waiting[0].outcome.intent
@@ -117,22 +117,22 @@ class Recovery:
         wait_ms = min(intent.patience_ms, limits.INTENT_WAIT_MS_MAX)
         if is_rival:
             return wait_ms
-        return min(wait_ms, self._coordinator.lock_table.patient_until_ms(write, since_ms) - since_ms)
+        return min(wait_ms, self._node.lock_table.patient_until_ms(write, since_ms) - since_ms)
 
     def _resolve_here(self, key: bytes, step: Step) -> Wait[Any]:
         """Resolve an intent in this node's own queue, where the requests wait, even if the proposer has changed."""
         request, timeout_ms = PutRequest(*_name(key), step=step), self._ports.options.request_timeout_ms
-        return Wait(lambda resume: self._coordinator.queues.do(key, request, 0, timeout_ms, resume))
+        return Wait(lambda resume: self._node.queues.do(key, request, 0, timeout_ms, resume))
 
     def _is_overdue(self, intent: Intent, since_ms: float, patience_ms: float) -> bool:
-        if not self._coordinator.peers.connected(intent.coordinator):
+        if not self._node.peers.connected(intent.coordinator):
             return True
         return self._ports.clock.monotonic_ms() - since_ms >= patience_ms
 
     async def _verdict(self, intent: Intent, action: int) -> int | None:
-        if not self._coordinator.view.bucket(intent.primary[0]).serialised:
+        if not self._node.view.bucket(intent.primary[0]).serialised:
             return ABORTED  # Committed transactions are finished before a bucket leaves `conflicts=none`.
-        return await ask_primary(self._coordinator, intent, action)
+        return await ask_primary(self._node, intent, action)
 
     # --- the background check ---
 
@@ -179,12 +179,12 @@ class Recovery:
         verdict = await self._verdict(Intent(mark.transaction, self._ports.number, _name(key), NO_VERSION), CHECK)
         if verdict != COMMITTED:
             return verdict is not None
-        if not await send_to_all(self._coordinator, mark.keys, Step(APPLY, mark.transaction)):
+        if not await send_to_all(self._node, mark.keys, Step(APPLY, mark.transaction)):
             return False
         return await self._send(key, Step(FORGET, finished=(mark.transaction,)))
 
     async def _send(self, key: bytes, step: Step) -> bool:
-        return await send_to_all(self._coordinator, [_name(key)], step)
+        return await send_to_all(self._node, [_name(key)], step)
 
 
 def _resolution(intent: Intent, verdict: int) -> Step:

@@ -11,9 +11,9 @@ from quorate.base.errors import Overloaded, StorageError
 from quorate.base.keyspace import storage_key
 from quorate.base.ports import Pin
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.net.messages import Status
 from quorate.net.waits import Wait
+from quorate.node.context import NodeContext
 from quorate.node.messages import Message
 from quorate.node.pages.replica.logged_pin import LoggedPin
 from quorate.node.transactions.backup_pause import BackupPause
@@ -57,14 +57,14 @@ class _Share:
 class SnapshotPins:
     """Holds this member's pinned stores, and answers the steps and reads of snapshots."""
 
-    def __init__(self, coordinator: Coordinator, pause: BackupPause) -> None:
-        self._coordinator = coordinator
-        self._ports = coordinator.ports
+    def __init__(self, node: NodeContext, pause: BackupPause) -> None:
+        self._node = node
+        self._ports = node.ports
         self._pause = pause
         self._shares: dict[int, _Share] = {}
         self._rest_owed_ms = 0.0
         self._reckoned_ms = self._ports.clock.monotonic_ms()
-        dispatch = coordinator.peers.dispatch
+        dispatch = node.peers.dispatch
         dispatch.register(dict.fromkeys((SnapshotStep, SnapshotRead), self._on_question))
         dispatch.register(dict.fromkeys((SnapshotReply, SnapshotRows), dispatch.on_reply))
 
@@ -77,7 +77,7 @@ class SnapshotPins:
 
     def ask(self, members: list[int], question: Callable[[int, int], Question], timeout_ms: float) -> Wait[Answers]:
         """Send `question(id, member)` to each member, which may include this one, and collect the answers."""
-        peers, own = self._coordinator.peers, self._ports.number
+        peers, own = self._node.peers, self._ports.number
 
         def start(resume: Callable[[Answers], None]) -> None:
             found: list[Answers] = []
@@ -129,11 +129,11 @@ class SnapshotPins:
     def _begin(self, number: int, stored: bytes) -> None:
         ports = self._ports
         share = self._shares[number] = _Share(number, stored, self._heard(), ports.clock.monotonic_ms())
-        share.had_room = not self._coordinator.read_only_mode.lacks_space
+        share.had_room = not self._node.read_only_mode.lacks_space
 
         def look() -> None:
             self._resume(share)
-            is_full = self._coordinator.read_only_mode.lacks_space
+            is_full = self._node.read_only_mode.lacks_space
             share.had_room |= not is_full
             is_used = share.pin is not None and ports.clock.monotonic_ms() - share.used_ms < SNAPSHOT_LEASE_MS
             if is_used and not (is_full and share.had_room):  # The pin's files may have filled the disk.
@@ -157,10 +157,10 @@ class SnapshotPins:
         return SnapshotReply(message.id, Status.OK)
 
     def _pin(self, share: _Share, message: SnapshotStep) -> SnapshotReply:
-        coordinator = self._coordinator
-        view, storage = coordinator.view, coordinator.storage
+        node = self._node
+        view, storage = node.view, node.storage
         storage.commits.flush()
-        if not view.serves or coordinator.read_only_mode.broken or storage.records.damage.lost_ranges:
+        if not view.serves or node.read_only_mode.broken or storage.records.damage.lost_ranges:
             return SnapshotReply(message.id, Status.NOT_READY)
         try:
             share.pin = LoggedPin(self._ports.engine.pin(), storage.pages)
@@ -170,13 +170,13 @@ class SnapshotPins:
             return SnapshotReply(message.id, Status.FENCED)
         partitions = range(view.ring.partitions)
         abstains = [one for one in partitions if storage.registers.abstains(storage_key(one, message.bucket, b""))]
-        elsewhere = sorted({*abstains, *coordinator.bootstrap.partitions})
+        elsewhere = sorted({*abstains, *node.bootstrap.partitions})
         if storage.emptied.version or storage.withheld.given_up:
             elsewhere = list(partitions)
         return SnapshotReply(message.id, Status.OK, True, view.version, abstains, elsewhere)
 
     def _heard(self) -> dict[int, int]:
-        return {member: self._ports.transport.exchanged(member)[1] for member in self._coordinator.view.other_numbers}
+        return {member: self._ports.transport.exchanged(member)[1] for member in self._node.view.other_numbers}
 
     def _has_held(self, share: _Share, paused: list[int]) -> bool:
         """False if a transaction may have run during the pause: it ended early, or an unpaused member sent a frame."""

@@ -16,12 +16,12 @@ from quorate.base.errors import DamagedRecord
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, key_hash, prefix_end, split_storage_key, storage_key
 from quorate.base.limits import MIB
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record_types import Intent, Record
 from quorate.net.messages import Status
 from quorate.node.consensus.registers import Merge, is_majority, latest, pending_in, pending_of, register_of_peer
+from quorate.node.context import NodeContext
 from quorate.node.listing.messages import SCAN_PARTITIONS_MAX
 from quorate.node.pages.merge import synced
 from quorate.node.pages.missing import PagesMissing
@@ -52,17 +52,17 @@ class SnapshotReader:
 
     def __init__(
         self,
-        coordinator: Coordinator,
+        node: NodeContext,
         pins: SnapshotPins,
         number: int,
         bucket: bytes,
         pinned: dict[int, SnapshotReply],
         now_ms: int,
     ) -> None:
-        view = coordinator.view
+        view = node.view
         self.bucket = bucket
         self.members = sorted(pinned)
-        self._coordinator = coordinator
+        self._node = node
         self._pins = pins
         self._number = number
         self._stored = view.bucket_epochs.live(bucket)
@@ -122,7 +122,7 @@ class SnapshotReader:
         write_replicas = [
             one for one in self._view_of(stored).placements[partition].write_replicas if one in self._abstains
         ]
-        for member in sorted(write_replicas, key=lambda one: one != self._coordinator.ports.number):
+        for member in sorted(write_replicas, key=lambda one: one != self._node.ports.number):
             replies = await self._read({member: [(key, key + b"\0") for key in keys]})
             rows = [row for reply in replies.values() for row in reply.rows if id_of(row[1]) == keys.get(row[0])]
             pages.fetched.update({keys[key]: rows_in(encoded) for key, encoded in rows})
@@ -156,7 +156,7 @@ class SnapshotReader:
         return verdict
 
     async def _copies_of(self, stored: bytes, name: bytes) -> tuple[bytes, list[bytes]]:
-        key = storage_key(self._coordinator.place(self._view_of(stored), stored, name)[0], stored, name)
+        key = storage_key(self._node.place(self._view_of(stored), stored, name)[0], stored, name)
         copies, _ = await self._copies([(key, key + b"\0")])
         return key, copies.get(key, [])
 
@@ -217,7 +217,7 @@ class SnapshotReader:
         if not is_majority(placement.sides or (placement.write_replicas,), found):
             missing = [member for member in placement.write_replicas if member not in found]
             text = f"too few replicas of partition {partition} answer"
-            raise _Lost(self._coordinator.peers.failure("unavailable", text, missing))
+            raise _Lost(self._node.peers.failure("unavailable", text, missing))
         return found
 
 

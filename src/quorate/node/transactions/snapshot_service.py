@@ -17,10 +17,10 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_epoch_of, storage_key
 from quorate.base.limits import BACKUP_DRAIN_MS_MAX
 from quorate.dynamo.gossip.gather import Answers
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.net.messages import Status
 from quorate.net.waits import Wait
 from quorate.node.consensus.registers import is_majority
+from quorate.node.context import NodeContext
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.messages import SnapshotStep
 from quorate.node.transactions.snapshot_pins import SnapshotPins
@@ -48,11 +48,11 @@ _NO_RING: Final = Failure("unavailable", "this node does not know the cluster's 
 class SnapshotService:
     """Implements `node.transactions.snapshots.Snapshots`."""
 
-    def __init__(self, coordinator: Coordinator, pause: BackupPause) -> None:
-        self._coordinator = coordinator
-        self._ports = coordinator.ports
-        self._view = coordinator.view
-        self._pins = SnapshotPins(coordinator, pause)
+    def __init__(self, node: NodeContext, pause: BackupPause) -> None:
+        self._node = node
+        self._ports = node.ports
+        self._view = node.view
+        self._pins = SnapshotPins(node, pause)
         self._open: dict[int, SnapshotReader] = {}
         self._used_ms: dict[int, float] = {}
         self._rests_until_ms = float("-inf")
@@ -70,7 +70,7 @@ class SnapshotService:
             return Failure("overloaded", _BUSY, [], 100)
         self._rests_until_ms = began_ms + 4 * _STEP_MS
         number = 1 + self._ports.rng.below((1 << 63) - 1)
-        members = [self._ports.number, *filter(self._coordinator.peers.usable, view.other_numbers)]
+        members = [self._ports.number, *filter(self._node.peers.usable, view.other_numbers)]
         reader = await self._take(number, bucket, members)
         now_ms = clock.monotonic_ms()
         self._rests_until_ms = now_ms + SNAPSHOT_REST_FACTOR * (now_ms - began_ms)
@@ -94,22 +94,22 @@ class SnapshotService:
             self._tell(self._open.pop(number).members, number, CLOSE)
 
     async def may_have_traces(self, bucket: bytes) -> bool:
-        coordinator, view = self._coordinator, self._view
+        node, view = self._node, self._view
         if not view.serves:
             return True
-        others = list(filter(coordinator.peers.usable, view.other_numbers))
-        replies = await Wait[Replies](partial(ask_for_traces, coordinator.peers, others))
-        stored, registers = view.bucket_epochs.live(bucket), coordinator.storage.registers
+        others = list(filter(node.peers.usable, view.other_numbers))
+        replies = await Wait[Replies](partial(ask_for_traces, node.peers, others))
+        stored, registers = view.bucket_epochs.live(bucket), node.storage.registers
         notes = [registers.traced.traces(), *[reply.traces for reply in replies.values()]]
         if any(stored in one.buckets or bucket_epoch_of(stored) < one.all_before for one in notes):
             return True
         whole = [member for member, reply in replies.items() if not reply.unfilled]
-        if not (coordinator.bootstrap.partitions or registers.abstains(storage_key(0, stored, b""))):
+        if not (node.bootstrap.partitions or registers.abstains(storage_key(0, stored, b""))):
             whole.append(self._ports.number)
         return not all(is_majority(one.sides or (one.write_replicas,), whole) for one in view.bucket(bucket).placements)
 
     async def _take(self, number: int, bucket: bytes, members: list[int]) -> SnapshotReader | Failure:
-        view, failure = self._view, self._coordinator.peers.failure
+        view, failure = self._view, self._node.peers.failure
         version, stored = view.version, view.bucket_epochs.live(bucket)
         drained = await self._step(members, number, DRAIN, stored)
         if any(reply.status == Status.OVERLOADED for reply in drained.values()):
@@ -130,7 +130,7 @@ class SnapshotService:
         pinned = {member: reply for member, reply in pinned.items() if reply.done}
         if any(one != version for one in [view.version, *[reply.ring_version for reply in pinned.values()]]):
             return Failure("unavailable", "the ring has changed during the snapshot")
-        reader = SnapshotReader(self._coordinator, self._pins, number, bucket, pinned, now_ms)
+        reader = SnapshotReader(self._node, self._pins, number, bucket, pinned, now_ms)
         return reader.uncovered() or reader
 
     def _step(

@@ -9,20 +9,20 @@ from __future__ import annotations
 from quorate.base.errors import Overloaded, StorageError
 from quorate.base.keyspace import key_hash, storage_key
 from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.record_types import NO_BALLOT, KeyName
+from quorate.node.context import NodeContext
 from quorate.node.expiry.key_epochs import has_expired
 from quorate.node.store import got
 
 
-def guess(coordinator: Coordinator, name: KeyName) -> GetResult | None:
+def guess(node: NodeContext, name: KeyName) -> GetResult | None:
     """Read the local copy of `name`, whose bucket includes its epoch. None if it is large, unusable or probably
     stale."""
-    view, registers = coordinator.view, coordinator.storage.registers
+    view, registers = node.view, node.storage.registers
     bucket = view.bucket(name[0])
-    partition, placement = coordinator.place(bucket, *name)
-    if not (view.serves and bucket.serialised and placement.coordinates) or coordinator.read_only_mode.reason:
+    partition, placement = node.place(bucket, *name)
+    if not (view.serves and bucket.serialised and placement.coordinates) or node.read_only_mode.reason:
         return None
     key = storage_key(partition, *name)
     if key in registers.syncing or registers.doubts(key):
@@ -31,7 +31,7 @@ def guess(coordinator: Coordinator, name: KeyName) -> GetResult | None:
         held = registers.held(key)
     except (StorageError, Overloaded):
         return None
-    register, now_ms = held.register, coordinator.ports.clock.wall_ms()
+    register, now_ms = held.register, node.ports.clock.wall_ms()
     if register is not None:
         intent = None if register.pending is None else register.pending.intent
         will_change = (intent is not None and bool(intent.write)) or has_expired(register, now_ms)

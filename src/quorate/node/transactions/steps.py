@@ -8,10 +8,10 @@ from typing import Final
 
 from quorate.base.failure import Failure
 from quorate.base.limits import FAN_OUT_REQUESTS_MAX
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.versions.record_types import Context, Intent, KeyName, Step
 from quorate.net.waits import Wait, pause, together
+from quorate.node.context import NodeContext
 from quorate.node.transactions.protocol import ABORTED, COMMITTED, OPEN
 
 Answer = PutResult | Failure
@@ -20,41 +20,41 @@ _REPEATS_MAX: Final = 10
 _REPEAT_AFTER_MS: Final = 20
 
 
-def send(coordinator: Coordinator, request: PutRequest) -> Wait[Answer]:
-    return Wait(partial(coordinator.put, request))
+def send(node: NodeContext, request: PutRequest) -> Wait[Answer]:
+    return Wait(partial(node.put, request))
 
 
-async def send_some(coordinator: Coordinator, requests: Sequence[PutRequest], insists: bool) -> list[Answer]:
+async def send_some(node: NodeContext, requests: Sequence[PutRequest], insists: bool) -> list[Answer]:
     """Send the requests together. With `insists`, retry those shed by a busy node instead of failing the
     transaction."""
     if len(requests) == 1:
-        answers = [await send(coordinator, requests[0])]
+        answers = [await send(node, requests[0])]
     else:
-        answers = await together([send(coordinator, request) for request in requests])
+        answers = await together([send(node, request) for request in requests])
     for _ in range(_REPEATS_MAX if insists else 0):
         shed = [at for at, one in enumerate(answers) if isinstance(one, Failure) and one.kind == "overloaded"]
         if not shed:
             break
-        await pause(coordinator.ports, _REPEAT_AFTER_MS)
-        for at, answer in zip(shed, await together(send(coordinator, requests[at]) for at in shed), strict=True):
+        await pause(node.ports, _REPEAT_AFTER_MS)
+        for at, answer in zip(shed, await together(send(node, requests[at]) for at in shed), strict=True):
             answers[at] = answer
     return answers
 
 
-async def send_to_all(coordinator: Coordinator, keys: Sequence[KeyName], step: Step, timeout_ms: int = 0) -> bool:
+async def send_to_all(node: NodeContext, keys: Sequence[KeyName], step: Step, timeout_ms: int = 0) -> bool:
     """Send a step to each key, and return True if all took it. Always-writable keys have no intents, and are
     skipped."""
-    keys = [key for key in keys if coordinator.view.bucket(key[0]).serialised]
+    keys = [key for key in keys if node.view.bucket(key[0]).serialised]
     all_done = True
     for at in range(0, len(keys), FAN_OUT_REQUESTS_MAX):
         chunk = [PutRequest(*key, timeout_ms=timeout_ms, step=step) for key in keys[at : at + FAN_OUT_REQUESTS_MAX]]
-        answers = await send_some(coordinator, chunk, all_done and len(keys) > FAN_OUT_REQUESTS_MAX)
+        answers = await send_some(node, chunk, all_done and len(keys) > FAN_OUT_REQUESTS_MAX)
         all_done = all_done and Failure not in map(type, answers)
     return all_done
 
 
-async def ask_primary(coordinator: Coordinator, intent: Intent, action: int) -> int | None:
+async def ask_primary(node: NodeContext, intent: Intent, action: int) -> int | None:
     """Return the verdict on the transaction of `intent`, or None if its primary did not answer."""
     request = PutRequest(*intent.primary, context=Context(intent.version), step=Step(action, intent.transaction))
-    answer = await send(coordinator, request)
+    answer = await send(node, request)
     return None if isinstance(answer, Failure) else _VERDICTS.get(answer.outcomes)  # type: ignore[arg-type]

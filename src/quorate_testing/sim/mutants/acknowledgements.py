@@ -5,13 +5,13 @@ from __future__ import annotations
 import inspect
 from typing import Any
 
-from quorate.dynamo.quorum import coordinator
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.quorum.put_tally import FAIL, WAIT, JointPutTally
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.versions.records import RecordStore
 from quorate.net.messages import Status
 from quorate.net.requests import RequestTable
+from quorate.node import router
 from quorate.node.node import Node
 from quorate.storage.commit_queue import CommitQueue
 from quorate_testing.sim.faults import ONE_DOWN
@@ -68,7 +68,7 @@ def fallbacks_count_although_the_bucket_is_strict(patches: Patches) -> None:
     def plan(node: Any, placement: Any, strict: bool) -> Any:
         return genuine(node, placement, False)
 
-    genuine = patches.replace(coordinator, "plan_put", plan)
+    genuine = patches.replace(router, "plan_put", plan)
 
 
 @mutant(
@@ -138,7 +138,7 @@ def nobody_stands_in(patches: Patches) -> None:
     def plan(node: Any, placement: Any, strict: bool) -> Any:
         return genuine(node, placement, True)
 
-    genuine = patches.replace(coordinator, "plan_put", plan)
+    genuine = patches.replace(router, "plan_put", plan)
 
 
 @mutant(

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum import second_round
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.versions import dotted_version_vectors, new_versions, records
 from quorate.dynamo.versions.actor import make_actor
@@ -22,6 +21,7 @@ from quorate.net.messages import NO_PREVIOUS
 from quorate.node import values
 from quorate.node.crdt import events
 from quorate.node.retries import deduplication_store, operations
+from quorate.node.router import Router
 from quorate.node.store import ExpiryRequest, ExpiryResult
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -142,7 +142,7 @@ def a_lifetime_is_changed_by_a_put(patches: Patches) -> None:
 
         self.get(GetRequest(request.bucket, request.key), on_read)
 
-    patches.replace(Coordinator, "change_expiry", change_expiry)
+    patches.replace(Router, "change_expiry", change_expiry)
 
 
 @mutant("Of two lifetimes of a value, the shorter one wins.", ("life",))

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.data.session import Session
-from quorate.dynamo.quorum import coordinator, second_round
+from quorate.dynamo.quorum import second_round
 from quorate.dynamo.ring import metadata, regions
 from quorate.dynamo.versions import dotted_version_vectors, new_versions
 from quorate.dynamo.versions.record_types import Element
-from quorate.node import store
+from quorate.node import router, store
 from quorate.node.buckets import bucket_changes, conversion
 from quorate.node.consensus import register_values
 from quorate.node.crdt import events, sketches
@@ -256,7 +256,7 @@ def a_range_shows_undecided_values(patches: Patches) -> None:
     faults=("homes",),
 )
 def a_delete_needs_no_replica(patches: Patches) -> None:
-    patches.replace(coordinator, "needs_replica", lambda *arguments: False)
+    patches.replace(router, "needs_replica", lambda *arguments: False)
 
 
 @_of_model("A repeat that is too old to recognise is applied again.", "string", "none", "repeat")

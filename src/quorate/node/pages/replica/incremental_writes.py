@@ -4,21 +4,19 @@ pass over the collection (`node.pages.selections`)."""
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.dynamo.versions.write_rules import Rules
 from quorate.net.waits import pause, run
+from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.pages.incremental_write import IncrementalWrite
 from quorate.node.pages.layout import roots_of
 from quorate.node.pages.long_writes import rehearsing
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.selections import BEING_SELECTED, LongSelection
-
-if TYPE_CHECKING:
-    from quorate.dynamo.quorum.coordinator import Coordinator
 
 REHEARSALS_MAX: Final = 8
 """Of one write, if its record keeps being replaced. The write then takes one long step."""
@@ -35,7 +33,7 @@ _Then = Callable[[Failure | None], None]
 
 
 def rehearse(
-    coordinator: Coordinator,
+    node: NodeContext,
     pages: PageSet,
     rehearsal: IncrementalWrite,
     rules: Rules,
@@ -48,9 +46,9 @@ def rehearse(
     """
 
     async def guarded() -> Failure | LongSelection | None:
-        await pause(coordinator.ports, 0)
+        await pause(node.ports, 0)
         try:
-            return await _rehearse(coordinator, pages, rehearsal, rules, one)
+            return await _rehearse(node, pages, rehearsal, rules, one)
         except LongSelection as wanted:
             return wanted
         except StorageError:
@@ -63,7 +61,7 @@ def rehearse(
     def end(result: Failure | LongSelection | None) -> None:
         if isinstance(result, LongSelection):
             assert one is not None, "only writes of always-writable buckets wait for selections"
-            select(coordinator, result, one.ends_ms, then)
+            select(node, result, one.ends_ms, then)
         else:
             then(result)
 
@@ -72,21 +70,21 @@ def rehearse(
 
 
 async def _rehearse(
-    coordinator: Coordinator, pages: PageSet, rehearsal: IncrementalWrite, rules: Rules, one: WaitingRequest | None
+    node: NodeContext, pages: PageSet, rehearsal: IncrementalWrite, rules: Rules, one: WaitingRequest | None
 ) -> Failure | None:
-    ports, base = coordinator.ports, rehearsal.base
+    ports, base = node.ports, rehearsal.base
     base_roots = [] if base is None else roots_of(base.elements)
     for roots in rehearsing(pages, base, rehearsal, rules, ports.options.page_fanout):
         if one is not None and (one.answered or ports.clock.monotonic_ms() > one.ends_ms):
             return _TOO_LATE
         if len(pages.made) > _UNSAVED_PAGES_MAX:
-            coordinator.storage.pages.save(pages, _HOLDER, [*roots, *base_roots])
+            node.storage.pages.save(pages, _HOLDER, [*roots, *base_roots])
         await pause(ports, 0)
     pages.rehearsal = rehearsal
     return None
 
 
-def select(coordinator: Coordinator, wanted: LongSelection, ends_ms: float, then: _Then) -> None:
+def select(node: NodeContext, wanted: LongSelection, ends_ms: float, then: _Then) -> None:
     """Wait for a selection, for half the time that is left until `ends_ms`: the write needs the rest."""
     waiting = [then]
 
@@ -94,9 +92,9 @@ def select(coordinator: Coordinator, wanted: LongSelection, ends_ms: float, then
         if waiting:
             waiting.pop()(failure)
 
-    patience_ms = (ends_ms - coordinator.ports.clock.monotonic_ms()) / 2
+    patience_ms = (ends_ms - node.ports.clock.monotonic_ms()) / 2
     if patience_ms < 1:
         end(_NOT_SELECTED)
     else:
-        coordinator.ports.scheduler.call_later(patience_ms, lambda: end(_NOT_SELECTED))
-    coordinator.storage.pages.select(wanted, end)
+        node.ports.scheduler.call_later(patience_ms, lambda: end(_NOT_SELECTED))
+    node.storage.pages.select(wanted, end)

@@ -11,12 +11,12 @@ from typing import Final
 
 from quorate.base.errors import StorageError
 from quorate.base.limits import PAGED_KEYS_NOTED_MAX, PAGES_KEPT_MS, PAGES_REPLY_BYTES_MAX
-from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.versions.actor import EPOCH_MASK, make_actor
 from quorate.dynamo.versions.record_types import Actor, Dot, VersionVector
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.net.messages import Status
 from quorate.net.waits import answers, pause, run
+from quorate.node.context import NodeContext
 from quorate.node.pages.adoption import BUILDERS, Adoption
 from quorate.node.pages.layout import roots_of
 from quorate.node.pages.messages import PagesOffer
@@ -29,22 +29,22 @@ _OFFER_TIMEOUT_MS: Final = PAGES_KEPT_MS // 2
 class TreeBuilder:
     """Implements `node.pages.adoption.Builder`."""
 
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
-        self.fanout = coordinator.ports.options.page_fanout
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self.fanout = node.ports.options.page_fanout
         self._last: dict[bytes, Dot] = {}
         """Storage key → the dot of its last tree. With a new actor for each tree, the key's clock would only grow."""
 
     def begin(self, key: bytes, clock: VersionVector, time: int) -> _NewTree:
-        coordinator = self._coordinator
+        node = self._node
         actor, counter = self._last.pop(key, (0, 0))
         if actor not in clock or end_of_block(clock[actor]) != end_of_block(counter):
-            actor, counter = make_actor(BUILDERS, coordinator.ports.rng.below(EPOCH_MASK)), 0
+            actor, counter = make_actor(BUILDERS, node.ports.rng.below(EPOCH_MASK)), 0
         counter = end_of_block(counter) + 1
         self._last[key] = (actor, counter)
         if len(self._last) > PAGED_KEYS_NOTED_MAX:
             del self._last[next(iter(self._last))]
-        return _NewTree(coordinator, key, (actor, counter, coordinator.storage.new_versions.time_after(time)))
+        return _NewTree(node, key, (actor, counter, node.storage.new_versions.time_after(time)))
 
     def discard(self, key: bytes, refused: Adoption) -> None:
         if refused.top is not None and self._last.get(key) == (refused.top.actor, refused.counter):
@@ -54,7 +54,7 @@ class TreeBuilder:
         selected = [root for _, top in (pages.selections or {}).values() if top for root in roots_of((top,))]
         try:
             for root in [*pages.roots, *selected]:
-                self._coordinator.storage.pages.keeps(pages.key, root)
+                self._node.storage.pages.keeps(pages.key, root)
         except StorageError:
             return  # The read that follows reports it.
 
@@ -62,9 +62,9 @@ class TreeBuilder:
 class _NewTree:
     """Implements `node.pages.adoption.NewTree`."""
 
-    def __init__(self, coordinator: Coordinator, key: bytes, event: tuple[Actor, int, int]) -> None:
-        self._coordinator = coordinator
-        self.pages = coordinator.storage.pages.of(key)
+    def __init__(self, node: NodeContext, key: bytes, event: tuple[Actor, int, int]) -> None:
+        self._node = node
+        self.pages = node.storage.pages.of(key)
         self.event = event
         self._unoffered_bytes = 0
         self._left_out: list[int] = []
@@ -73,17 +73,17 @@ class _NewTree:
         run(self._save(roots, is_complete), reply)
 
     async def _save(self, roots: list[bytes], is_complete: bool) -> str:
-        coordinator, key, holder = self._coordinator, self.pages.key, self.event[0]
-        if coordinator.read_only_mode.reason:
-            return f"this node is fenced: {coordinator.read_only_mode.reason}"
+        node, key, holder = self._node, self.pages.key, self.event[0]
+        if node.read_only_mode.reason:
+            return f"this node is fenced: {node.read_only_mode.reason}"
         try:
-            self._unoffered_bytes += coordinator.storage.pages.save(self.pages, holder, roots)
+            self._unoffered_bytes += node.storage.pages.save(self.pages, holder, roots)
         except StorageError as error:
             return f"this node's disk failed: {error}"
-        await pause(coordinator.ports, 0)
+        await pause(node.ports, 0)
         if self._unoffered_bytes >= (1 if is_complete else PAGES_REPLY_BYTES_MAX):
             self._unoffered_bytes = 0
-            peers, replicas = coordinator.peers, coordinator.view.placement_of(key).other_write_replicas
+            peers, replicas = node.peers, node.view.placement_of(key).other_write_replicas
             asked = [one for one in replicas if one not in self._left_out and peers.usable(one)]
             found = await answers(peers, asked, lambda id_: PagesOffer(id_, key, roots, holder), _OFFER_TIMEOUT_MS)
             self._left_out += [one for one in asked if one not in found or found[one].status != Status.OK]

@@ -15,13 +15,12 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure
-from quorate.base.keyspace import bucket_name, canonical_name, slot_of_name, split_storage_key, storage_key
+from quorate.base.keyspace import bucket_name, split_storage_key, storage_key
 from quorate.base.limits import (
     BYTES_PER_MS_MIN,
     RECORD_BYTES_MAX,
     REQUEST_TIMEOUT_DEFAULT_MS,
     REQUEST_TIMEOUT_MAX_MS,
-    SLOTS,
 )
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
@@ -52,6 +51,7 @@ from quorate.node.buckets.lone_writes import LoneWrites
 from quorate.node.consensus.deliveries import Deliveries
 from quorate.node.consensus.expiry import change_register_expiry
 from quorate.node.consensus.proposer import RegisterOperation
+from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, Change, adds_data, long_write_ms
 from quorate.node.crdt.elements import EXPIRY, has_names
 from quorate.node.crdt.key_queues import KeyQueues, WaitingRequest
@@ -71,10 +71,7 @@ from quorate.node.pages.replica.incremental_writes import select
 from quorate.node.pages.replica.paged_puts import PagedPuts
 from quorate.node.pages.selections import LongSelection
 from quorate.node.regions.messages import FarWrite
-from quorate.node.regions.replication import CrossRegionReplication
-from quorate.node.restore.write_holds import WriteHolds
 from quorate.node.retries import ended_retries, repeat_reads, repeats
-from quorate.node.retries.late_attempts import LateAttempts
 from quorate.node.retries.retention import has_long_list
 from quorate.node.storage import NodeStorage
 from quorate.node.store import ExpiryRequest
@@ -194,7 +191,7 @@ def _written_and_committed(operation: PutOperation, durable: bool) -> None:
     operation.on_committed(durable)
 
 
-class Coordinator:
+class Router(NodeContext):
     """Gets and puts of clients, whether they came directly or were forwarded by another node."""
 
     def __init__(
@@ -208,20 +205,11 @@ class Coordinator:
         storage: NodeStorage,
         bootstrap: Bootstrap,
     ) -> None:
-        self.ports = ports
-        self.read_only_mode = read_only_mode
-        self.view = view
-        self.peers = peers
-        self.load = load
-        self.rings = rings
-        self.storage = storage
-        self.bootstrap = bootstrap
+        super().__init__(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
         self.queues = KeyQueues(self, self._begin_queued)
         self.lock_table = LockTable(self)
         self._paged_puts = PagedPuts(storage)
         self.deliveries = Deliveries(ports.number)
-        self.write_holds = WriteHolds(ports.clock)
-        self.cross_region = CrossRegionReplication(ports, read_only_mode, view, peers, rings, storage)
         peers.dispatch.register({FarWrite: self.cross_region.on_far_write})
         self._get_batches, self._put_batches = GetBatches(self), PutBatches(self)
         peers.dispatch.register(
@@ -231,7 +219,6 @@ class Coordinator:
         self.first_turns: dict[bytes, FirstRegionTurn] = {}
         """The turns that this node holds in the first region, by key."""
         self.receipts = Receipts(self)
-        self.late_attempts = LateAttempts(ports, read_only_mode, view, peers, load, storage)
         self.claims = Claims(self)
         self.takes = Takes(self)
         self.origin_nodes = OriginNodes(self)
@@ -497,12 +484,6 @@ class Coordinator:
             return Failure("unavailable", JOINING if self.view.is_member else LEFT)
         why = f"this key is stored in {' and '.join(map(shown_region, regions))}, and no replica there can be reached"
         return self.peers.failure("unavailable", why, list(placement.replicas))
-
-    def place(self, bucket: BucketView, name: bytes, key: bytes) -> tuple[int, Placement]:
-        """The partition of a key, and who holds it for this bucket."""
-        placements = bucket.placements
-        partition = slot_of_name(canonical_name(name, key)) * len(placements) // SLOTS
-        return partition, placements[partition]
 
     def _coordinate_put(
         self,

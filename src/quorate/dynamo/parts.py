@@ -1,0 +1,38 @@
+"""The parts of a node that coordinator, replica, handoff and repair share."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorate.base.node_ports import Ports
+from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.repair.bootstrap import Bootstrap
+from quorate.dynamo.ring.view import ClusterView
+from quorate.dynamo.versions.storage import Storage
+from quorate.node.membership.current_ring import CurrentRing
+
+
+class Parts:
+    """A node builds these once, in this order."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        read_only_mode: ReadOnlyMode,
+        view: ClusterView,
+        peers: Peers,
+        load: Load,
+        rings: CurrentRing,
+        storage: Storage,
+        bootstrap: Bootstrap,
+    ) -> None:
+        self.ports: Final = ports
+        self.read_only_mode: Final = read_only_mode
+        self.view: Final = view
+        self.peers: Final = peers
+        self.load: Final = load
+        self.rings: Final = rings
+        self.storage: Final = storage
+        self.bootstrap: Final = bootstrap
