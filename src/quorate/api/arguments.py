@@ -1,6 +1,6 @@
-"""Checks of what clients send beside keys and values, the same for the Redis protocol and HTTP.
+"""Parses the arguments that the Redis protocol and HTTP have in common.
 
-Each makes a value of bytes, or raises a `CallerError` that calls them `name`, as the client does.
+Each function converts bytes to a value, or raises a `CallerError` that refers to the argument by `name`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from quorate.base.errors import CallerError
 from quorate.base.limits import CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, OPERATION_ID_BYTES_MAX
 
 Convert = Callable[[bytes], Any]
-"""From an argument's text to its value; raises `CallerError`."""
+"""Converts an argument's text to its value. Raises `CallerError`."""
 
 NOT_AN_INTEGER: Final = "value is not an integer or out of range"
 NEGATIVE: Final = "value is out of range, must be positive"
@@ -25,9 +25,9 @@ _MINUS: Final = 0x2D
 
 
 def integer(text: bytes, name: str, least: int, most: int, wording: str = NOT_AN_INTEGER, beyond: str = "") -> int:
-    """The integer in `text`, from `least` to `most`.
+    """Parse an integer between `least` and `most`, inclusive.
 
-    Errors begin with Redis's `wording`, which libraries match, or with `beyond` if Redis has another for the range.
+    Errors begin with Redis's `wording`, which client libraries match. `beyond` replaces it for a number out of range.
     """
     end = len(text)
     begin = 1 if end and text[0] == _MINUS else 0
@@ -52,7 +52,7 @@ def integer_option(name: str, least: int, most: int, wording: str = NOT_AN_INTEG
 
 
 def operation_id(text: bytes, name: str = "OP") -> int:
-    """An operation id as the record keeps it: 64 bits, never 0, which means none."""
+    """Hash a client's operation id to the 64 bits that a record stores. The result is never 0, which means no id."""
     if not 1 <= len(text) <= OPERATION_ID_BYTES_MAX:
         raise CallerError(f"{name} has 1 to {OPERATION_ID_BYTES_MAX} bytes; this one has {len(text)}")
     return xxh3_64_intdigest(text) or 1

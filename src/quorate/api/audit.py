@@ -1,13 +1,11 @@
-"""The audit log: who logged in or was refused, and what operators did.
+"""The audit log, which records logins, denied requests and operators' actions.
 
-Each line has the event, the user, the address and the result, as `name=value` and, with `log_format=json`, as fields.
-The logger `quorate.audit` writes them whatever `log_level` says.
+Each line has the event, the user, the address and the result. The logger `quorate.audit` ignores `log_level`.
 
-Operators' actions are logged one by one. Logins and refusals come from anybody, in any number: of those that are alike,
-the first is logged, and every `REPEATED_MS` how many more there were. A flood with ever new names or addresses becomes
-one line as well.
+Every action of an operator is logged. Logins and denials can come in floods, so the first of a kind is logged, and its
+repeats are counted and logged every `REPEATED_MS`.
 
-A login is logged with its user's name only if that user exists. Any other name may be a password in the wrong field.
+A login shows the user's name only if that user exists, because any other name may be a password in the wrong field.
 """
 
 from __future__ import annotations
@@ -23,8 +21,8 @@ from quorate.node.users.users import DEFAULT_USER
 
 REPEATED_MS: Final = 60_000.0
 KINDS_MAX: Final = 256
-"""Kinds of lines that are counted separately at a time. Further ones are counted together, except that as many
-refused requests again are counted by user and address."""
+"""How many kinds of events have their own repeat counter. Further kinds share one counter, except that denied requests
+get as many counters again, by user and address."""
 VALUE_LENGTH_MAX: Final = 256
 OTHERS: Final = "(others)"
 UNKNOWN_USER: Final = "(unknown)"
@@ -39,7 +37,7 @@ _Kind = tuple[str, str, str, str]
 
 
 class Audit:
-    """The audit log of one node. `count` counts an event for the metrics."""
+    """The audit log of one node. `count` increments the metric of an event."""
 
     def __init__(self, scheduler: Scheduler, count: Callable[[str], None] = lambda event: None) -> None:
         self.users: Container[str] = ()
@@ -47,21 +45,21 @@ class Audit:
         self._scheduler = scheduler
         self._count = count
         self._repeated: dict[_Kind, int] = {}
-        """What was logged lately → how often it has happened since."""
+        """For each kind of event that was logged recently, how often it has been repeated since."""
 
     def action(self, user: str, address: str, action: str, result: str) -> None:
-        """An operator's action has been answered."""
+        """Log an operator's action with its result."""
         self._count("operator_actions")
         _write(logging.INFO, "action", user=user, address=address, action=action, result=result)
 
     def login(self, user: str, address: str, result: str) -> None:
-        """A client has logged in, or was refused for the reason `result`."""
+        """Log a login. `result` is "ok", or the reason for the refusal."""
         self._count("logins_accepted" if result in _GOOD else "logins_refused")
         is_known = user in ("", DEFAULT_USER) or user in self.users
         self._note(("login", user if is_known else UNKNOWN_USER, host_of(address), result))
 
     def denied(self, user: str, address: str, action: str) -> None:
-        """A user has no right to do this."""
+        """Log a request that the user has no right to make."""
         self._count("requests_denied")
         self._note(("denied", user, host_of(address), action))
 
@@ -69,7 +67,7 @@ class Audit:
         if kind not in self._repeated and len(self._repeated) >= KINDS_MAX:
             event, user, host, _ = kind
             kind = (event, user, host, OTHERS)
-            # A user must not be able to hide its name and address by asking for many different things.
+            # A user must not be able to hide its name and address by making many different requests.
             if event != "denied" or (kind not in self._repeated and len(self._repeated) >= 2 * KINDS_MAX):
                 kind = (event, OTHERS, OTHERS, OTHERS)
         if kind in self._repeated:
@@ -88,7 +86,7 @@ class Audit:
 
 
 def host_of(address: str) -> str:
-    """The address of a client without its port."""
+    """Strip the port from a client's address."""
     return address.rpartition(":")[0] or address
 
 
@@ -99,7 +97,7 @@ def _write_kind(kind: _Kind, **more: str) -> None:
 
 
 def _write(level: int, event: str, **fields: str) -> None:
-    """One line. `fields` may hold what strangers have sent."""
+    """Write one line to the log. `fields` may contain untrusted text."""
     shown = {name: without_passwords(text[: 4 * VALUE_LENGTH_MAX])[:VALUE_LENGTH_MAX] for name, text in fields.items()}
     text = " ".join(f"{name}={_quoted(value)}" for name, value in shown.items())
     log.log(level, "%s %s", event, text, extra={"fields": {"event": event, **shown}})

@@ -1,4 +1,4 @@
-"""Pages of the buckets that hold keys, as far as a user may read them."""
+"""Lists the sizes of the buckets that a user may read, one page at a time."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def readable_sizes(
 
 
 async def _page(store: ClusterAdmin, account: Account, request: SizesRequest) -> SizesPage | Failure:
-    """A cursor names a bucket, so a page only ends at one that the user may read."""
+    """Fetch one page. Its cursor reveals a bucket's name, so the page must end at a bucket that the user may read."""
 
     def ask(resume: Callable[[SizesPage | Failure], None]) -> None:
         store.bucket_sizes(request, resume)

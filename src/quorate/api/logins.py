@@ -1,23 +1,13 @@
-"""Logins: whose credentials a client has, for the Redis protocol and HTTP alike.
+"""Checks the credentials of Redis and HTTP clients.
 
-A random password is compared at once: nobody can guess it. One that a person has chosen is hashed slowly, beside the
-event loop, one at a time, and so is every wrong one. Credentials that were right are remembered (as keyed digests, for
-this process), so they cost microseconds the next time: HTTP clients send theirs with each request. If many clients come
-with the same ones at once, they are hashed once.
+A generated password cannot be guessed, so it is compared immediately. A password that a person chose is hashed slowly,
+off the event loop, one at a time. So is every wrong password, and an unknown user takes as long as a known one. Valid
+credentials are cached as keyed digests, because HTTP clients send them with every request.
 
-Whoever guesses is slowed down: each address may fail `FREE_FAILURES` times, and then once every `FAILURE_MS`. Above
-that, its logins wait for their turn *before* they are judged, or the time taken would tell a guesser what is right. So
-an attacker also delays people, and clients with the password of the configuration, who come from the same address for
-the first time. All others are not affected.
-
-Addresses take turns at the hashing, and those with the fewest wrong passwords go first. So guessing from some addresses
-keeps nobody out who comes from another one.
-
-An unknown name takes as long as a known one.
-
-Rejected: delaying only the refusal (a guesser reconnects as soon as a reply is late); locking a user after some
-failures (anyone could lock any user out); scrypt for random passwords too (after a restart, logins on a busy machine
-would take longer than clients wait).
+Guessing is rate-limited: an address may fail `FREE_FAILURES` times, and then once every `FAILURE_MS`. Further logins
+are delayed *before* they are checked, because a guesser would reconnect as soon as a refusal is late. The addresses
+with the fewest failures are hashed first, so a guesser cannot lock out clients from other addresses. Users are never
+locked, since anyone could then lock any user out.
 """
 
 from __future__ import annotations
@@ -49,34 +39,34 @@ from quorate.node.users.users import (
 FREE_FAILURES: Final = 10
 FAILURE_MS: Final = 250.0
 WAIT_MAX_MS: Final = 5_000.0
-"""A login that would have to wait for longer is refused unjudged."""
+"""A login that would be delayed for longer than this is refused without a check."""
 HASHES_WAITING_MAX: Final = 32
-"""Different credentials that are hashed or wait for it; of more, those are refused unjudged whose addresses
-have failed most often."""
+"""Maximum length of the queue for hashing. When it is full, the login whose address has failed most often is
+refused."""
 ADDRESSES_MAX: Final = 4_096
 REMEMBERED_MAX: Final = 8_192
-"""Right credentials, and as many addresses that they were right at; the oldest are forgotten."""
+"""Size of the caches of valid credentials. The oldest entry is evicted first."""
 _IPV6_SITE_BITS: Final = 64
-"""A site has as many addresses below this prefix as it likes."""
+"""One site controls all IPv6 addresses with a prefix of this length, so they count as one address."""
 
 Worker = Callable[[Callable[[], Any], Callable[[Any], None]], None]
-"""Runs a function beside the event loop, and calls the second one on the loop with what it returned."""
+"""Runs the first function off the event loop, and then calls the second on the loop with the result."""
 
 
 class Login(msgspec.Struct, frozen=True):
-    """Who a client has shown to be."""
+    """The identity that a client has proved."""
 
     account: Account
     salt: bytes = b""
-    """Of the password that it had; empty: that of the configuration, or none."""
+    """Identifies the password that the client used. Empty for the configuration's password, or if none is needed."""
 
 
 class Refusal(msgspec.Struct, frozen=True):
-    """Why a client is not let in."""
+    """The reason why a login was refused."""
 
     message: str
     retry_after_ms: int = 0
-    """0: the credentials are wrong. Else they were not judged."""
+    """Zero if the credentials are wrong. Otherwise they were not checked, and the client may retry after this time."""
 
 
 Outcome = Login | Refusal
@@ -86,15 +76,15 @@ WRONG: Final = Refusal("wrong password")
 
 
 class _Entry(msgspec.Struct):
-    """Credentials that are hashed, or wait for it."""
+    """Credentials in the queue for hashing."""
 
     digest: bytes
     name: str
     password: bytes
     failures: int
-    """Of the address that they came from; if there are several, of the one that has failed least often."""
+    """The fewest recent failures among the addresses that have sent these credentials."""
     late_ms: float
-    """When they are refused unjudged."""
+    """The time at which the login is refused if hashing has not begun."""
     replies: list[Callable[[Outcome], None]] = []
 
 
@@ -107,7 +97,8 @@ def _at_once(work: Callable[[], Any], done: Callable[[Any], None]) -> None:
 
 
 class Logins:
-    """Judges the credentials of one node's clients. `password` is that of the user `default`; None: it needs none."""
+    """Checks the credentials of one node's clients. `password` belongs to the user `default`, who needs none if it is
+    None."""
 
     def __init__(
         self, clock: Clock, scheduler: Scheduler, password: str | None, audit: Audit, worker: Worker = _at_once
@@ -115,11 +106,11 @@ class Logins:
         self.audit = audit
         self.users: Mapping[str, User] = {}
         self.cluster_secrets: list[ClusterSecret] = []
-        """Access keys depend on them (`node.users.access_keys`). The newest is last."""
+        """The secrets from which DynamoDB access keys are derived, the newest last."""
         self.on_change: list[Callable[[], None]] = []
-        """Called when users have changed: each open connection has to be `renewed`."""
+        """Callbacks for a change of users, so that servers can check their open connections again."""
         self.initial = DEFAULT if password is None else None
-        """What a client is without logging in."""
+        """The login of a client that has not authenticated. None if a password is required."""
         self._password = None if password is None else password.encode()
         self._clock = clock
         self._scheduler = scheduler
@@ -127,21 +118,21 @@ class Logins:
         self._accounts: dict[str, Account] = {}
         self._key = secrets.token_bytes(32)
         self._right: dict[bytes, tuple[str, bytes]] = {}
-        """Digest of right credentials → (user, salt)."""
+        """Maps the digest of valid credentials to their user and salt."""
         self._seen: dict[tuple[str, bytes], bool] = {}
-        """(address, digest) of credentials that were right there."""
+        """The pairs of address and digest that have logged in before. They bypass the rate limit."""
         self._forgiven_ms: dict[str, float] = {}
-        """Address → when all its failures will be forgiven."""
+        """For each address, the time at which all its failures will have expired."""
         self._waiting: dict[tuple[str, bytes], list[Callable[[Outcome], None]]] = {}
-        """(address, digest) of credentials that are being judged → who has sent them. They count as one attempt."""
+        """The callbacks of logins in progress, by address and digest. Identical logins count as one attempt."""
         self._queue: dict[bytes, _Entry] = {}
-        """By digest: credentials that wait to be hashed, in the order of their arrival."""
+        """The credentials that wait to be hashed, by digest, oldest first."""
         self._hashing: _Entry | None = None
         self._failures: dict[str, int] = {}
-        """Address → its wrong passwords since the last right one, and those that are being judged."""
+        """For each address, its failed logins since its last success, plus those in progress."""
 
     def renew(self, users: Mapping[str, User]) -> None:
-        """Go by these users from now on."""
+        """Replace the set of users, and notify `on_change`."""
         if users == self.users:
             return
         before, self.users = self.users, users
@@ -152,7 +143,7 @@ class Logins:
             changed()
 
     def renewed(self, login: Login) -> Login | None:
-        """`login` by the present users; None if its user was deleted, or its password dropped."""
+        """Return `login` with its user's current rights, or None if the user or the password was removed."""
         name = login.account.name
         return login if login.account is EVERYTHING else self.login_with(name, login.salt)
 
@@ -164,13 +155,13 @@ class Logins:
         return Account(login.account.name, User()) if renewed is None else renewed.account
 
     def welcome(self, login: Login, address: str) -> None:
-        """Log that a connection from `address` has logged in."""
+        """Write a successful login to the audit log."""
         user = self.users.get(login.account.name)
         old = user is not None and user.passwords[-1].salt != login.salt
         self.audit.login(login.account.name, address, OLD_PASSWORD if old else ACCEPTED)
 
     def check(self, user: bytes, password: bytes, address: str, reply: Callable[[Outcome], None]) -> None:
-        """Judge credentials that came from `address` (host:port). `reply` is called once, maybe at once."""
+        """Check credentials from `address` (host:port). `reply` is called once, possibly before this returns."""
         digest = hashlib.blake2b(b"%d %b%b" % (len(user), user, password), key=self._key, digest_size=16).digest()
         host = _site(host_of(address))
         name = user.decode(errors="backslashreplace")
@@ -217,13 +208,13 @@ class Logins:
             self._hash(name, password, digest, host, reply)
 
     def _random(self, name: str, password: bytes) -> Login | None:
-        """The login with a random password. Nobody can guess one, so this needs no care."""
+        """Return the login if `password` is one of the user's generated passwords, which need no rate limit."""
         user = self.users.get(name)
         match = None if user is None else matching_random(password, user.passwords)
         return None if match is None else Login(self._accounts[name], match.salt)
 
     def _hash(self, name: str, password: bytes, digest: bytes, host: str, reply: Callable[[Outcome], None]) -> None:
-        """Compare with the hashes of passwords that people have chosen, when it is their turn."""
+        """Queue the credentials for a slow comparison with the passwords that people have chosen."""
         failures, running = self._failures.get(host, 0), self._hashing
         entry = running if running is not None and running.digest == digest else self._queue.get(digest)
         if entry is None:
@@ -236,7 +227,7 @@ class Logins:
         self._hash_next()
 
     def _hash_next(self) -> None:
-        """Hash the password whose address has failed least often; of equals, the one that has waited longest."""
+        """Hash the queued password whose address has failed least often, the oldest first."""
         if self._hashing is not None:
             return
         now_ms = self._clock.monotonic_ms()
@@ -273,16 +264,16 @@ class Logins:
         return DEFAULT if found[0] == DEFAULT_USER else self.login_with(*found)
 
     def login_with(self, name: str, salt: bytes) -> Login | None:
-        """The login of this user with the password of this salt, if both are still valid."""
+        """Return the login of a user with the password that `salt` identifies, or None if either was removed."""
         user = self.users.get(name)
         if user is None or all(known.salt != salt for known in user.passwords):
             return None
         return Login(self._accounts[name], salt)
 
-    # How often an address may fail.
+    # The rate limit.
 
     def _delay_ms(self, host: str) -> float:
-        """How long a login has to wait. It counts as a failure until `_forgive`."""
+        """Return how long a login from `host` must wait. The login counts as a failure until `_forgive` is called."""
         now_ms = self._clock.monotonic_ms()
         forgiven_ms = max(now_ms, self._forgiven_ms.pop(host, 0.0)) + FAILURE_MS
         _remember(self._forgiven_ms, host, forgiven_ms, ADDRESSES_MAX)
@@ -306,7 +297,7 @@ def _remember(table: dict[Any, Any], key: Any, value: Any, entries_max: int = RE
 
 @lru_cache(maxsize=1_024)
 def _site(host: str) -> str:
-    """What counts as one address."""
+    """Return the address that the rate limit applies to: an IPv4 address, or an IPv6 prefix."""
     try:
         address = ipaddress.ip_address(host.strip("[]").partition("%")[0])
     except ValueError:

@@ -1,10 +1,10 @@
-"""What the interfaces have to know of connections with TLS.
+"""Helpers for client connections that use TLS.
 
-**Certificates of clients.** The handshake lets clients without one through: they get an answer that says what is
-missing, and health checks need none. A certificate from a wrong CA ends the handshake.
+The handshake accepts clients without a certificate, so that they get an explanatory error and health checks work. It
+rejects a certificate from the wrong CA.
 
-**Memory.** TLS reads ahead, up to half a megabyte for each connection. Clients that have not authenticated must not be
-able to use that, so the kernel takes little from them (`server/network/tls_port.py`) until `take_in_more`.
+TLS buffers up to half a megabyte for each connection. To deny that memory to unauthenticated clients, a socket's
+receive buffer stays small until `take_in_more` is called.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from quorate.base.limits import TLS_RECEIVE_BYTES
 
 
 def lacks_certificate(transport: asyncio.BaseTransport) -> bool:
-    """Was the client on this connection asked for a certificate, and has none?"""
+    """True if this port requires a client certificate, and the client has sent none."""
     context = transport.get_extra_info("sslcontext")
     return context is not None and context.verify_mode != ssl.CERT_NONE and not transport.get_extra_info("peercert")
 
 
 def has_all(transport: asyncio.BaseTransport | None) -> bool:
-    """Was everything sent to this client, whose connection was closed, so that it only has to confirm that?"""
+    """True if a closing TLS connection has sent all its data, and only waits for the client's confirmation."""
     if transport is None:
         return True
     encrypted = transport.get_extra_info("sslcontext") is not None
@@ -33,6 +33,6 @@ def has_all(transport: asyncio.BaseTransport | None) -> bool:
 
 
 def take_in_more(transport: asyncio.BaseTransport | None) -> None:
-    """This client has authenticated: it may send as fast as others."""
+    """Give an authenticated TLS client a receive buffer of the normal size."""
     if transport is not None and transport.get_extra_info("sslcontext") is not None:
         set_socket_option(transport.get_extra_info("socket"), socket.SOL_SOCKET, socket.SO_RCVBUF, TLS_RECEIVE_BYTES)

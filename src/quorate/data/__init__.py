@@ -1,9 +1,12 @@
-"""The data layer: what commands mean, independent of any protocol.
+"""The data layer, which defines what commands mean, independent of any protocol.
 
-An operation is a coroutine (`base.steps`) whose first argument is a `Session`:
+An operation is a coroutine whose first argument is a `Session`:
 
     session = Session(Database(node, clock, scheduler, rng.random))
     session.run(counters.add(session, (b"visits", b"home"), 1), print)
 
-`types/` has the operations, and `transactions/` runs several of them as one.
+Invariants: every read and write passes through the session, which checks the user's rights. An operation behaves the
+same alone, in a transaction and in a script. A long operation yields to other requests.
+
+Read `session.py` first. `types/` has the operations, and `transactions/` runs several of them atomically.
 """

@@ -1,7 +1,7 @@
 """Large writes that replace a whole key: COPY, RENAME, and commands that store a result.
 
-The new tree is built in steps, between which other requests run. One small write then adopts it
-(`node.pages.adoption`). So readers see the old value or the new one, and a failure before that write changes nothing.
+The new tree of pages is built in steps, between which other requests run. One small write then makes the key point to
+it. So readers see the old value or the new one, and a failure before that write changes nothing.
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ def builder_of(session: Session) -> Builder | None:
 
 
 def builder_for(session: Session, members: int, size_bytes: int = 0) -> Builder | None:
-    """None: a collection of this size is written in one step."""
+    """Return a builder for a collection of this size, or None if it is small enough for a single write."""
     builder = builder_of(session)
     return builder if builder is not None and (members > builder.fanout**2 or size_bytes > MIB) else None
 
 
 def builder_to_copy(session: Session, found: GetResult) -> Builder | None:
-    """The same for a copy of what a get has `found`."""
+    """Return a builder for a copy of the collection in `found`, or None if it is small enough for a single write."""
     if found.collection is None or not found.collection.is_paged:
         return None
     paged = layout.paged_in(found.collection.elements[0])
@@ -56,7 +56,7 @@ def builder_to_copy(session: Session, found: GetResult) -> Builder | None:
 
 
 class _Build:
-    """One tree. At most one write may adopt it."""
+    """A tree under construction. At most one write may adopt it."""
 
     def __init__(self, session: Session, builder: Builder, key: Key, there: GetResult) -> None:
         self._session = session
@@ -75,7 +75,7 @@ class _Build:
         return {name: (Element(name, actor, counter, time, value),) for name, value in members}
 
     def adding(self, members: Iterable[tuple[bytes, ElementValue]]) -> Iterator[None]:
-        """The steps that add new names."""
+        """Add members that the tree does not have yet, in steps."""
         yield from self.edit.change({}, self._elements(members))
 
     def adding_without_order(self, members: Iterable[tuple[bytes, ElementValue]]) -> Iterator[None]:
@@ -88,12 +88,12 @@ class _Build:
         yield
 
     def replacing(self, names: list[bytes], members: Iterable[tuple[bytes, ElementValue]]) -> Iterator[None]:
-        """The steps that remove `names`, and add `members`."""
+        """Remove `names` and add `members`, in steps."""
         before = {} if self.edit.top is None else layout.named(self._tree.pages, self.edit.top, names)
         yield from self.edit.change(before, self._elements(members))
 
     async def do(self, work: Iterator[None]) -> None:
-        """Other requests run after each step."""
+        """Run `work`. After each step, save the new pages and let other requests run."""
         try:
             for _ in work:
                 await self._save(False)
@@ -113,7 +113,8 @@ class _Build:
 
 
 async def _target(session: Session, key: Key) -> GetResult:
-    """What the key holds, outside any transaction. A user who may only write it is not shown the result."""
+    """Read the target key outside any transaction. This needs only the right to write, since the user never sees the
+    result."""
     require(session.account, Need.WRITE, key[0])
     return await Session(session.database).get_before_write(key)
 
@@ -126,10 +127,8 @@ async def of_members(
     members: list[tuple[bytes, ElementValue]],
     read: GetResult | None = None,
 ) -> Adoption:
-    """A tree for `key` with these different members. The list may be emptied.
-
-    If the key was `read`, the tree can replace only that version.
-    """
+    """Build a tree for `key` from distinct `members`, which may be emptied. If `read` is given, the tree can replace
+    only that version of the key."""
     require(session.account, Need.WRITE, key[0])
     build = _Build(session, builder, key, read or await _target(session, key))
     members = await slices.in_order(session, members)
@@ -142,7 +141,7 @@ async def of_members(
 
 
 class Copy:
-    """A copy of a large collection for another key. It can follow the changes of its source."""
+    """A copy of a large collection for another key. It can catch up with changes of its source."""
 
     def __init__(self, session: Session, source: Key, target: Key) -> None:
         self._session = session
@@ -152,12 +151,12 @@ class Copy:
         self._pages.selections = {}
         self._build: _Build | None = None
         self._copied: PagedMembers | None = None
-        """The version of the source that the copy equals."""
+        """The version of the source that has been copied."""
         self._kind = b""
         self._roots: list[bytes] = []
 
     async def follow(self, overwrite: bool) -> None:
-        """Copy the source, and then its changes, until few are left. No key is locked meanwhile."""
+        """Copy the source, and then its changes, until few are left. No key is locked during this."""
         session = self._session
         if not overwrite and (await _target(session, self._target)).found:
             return
@@ -173,7 +172,7 @@ class Copy:
         """Make the copy equal to the `collection` that `session` has read. Returns how many members have changed."""
         if self._build is None:
             self._build = _Build(self._session, builder, self._target, await _target(session, self._target))
-        own = session.store.pages(*self._source)  # A transaction may have made some of the pages.
+        own = session.store.pages(*self._source)  # Inside a transaction, some pages may exist only in its workspace.
         roots = own.roots or layout.roots_of(collection.elements)
         self._pages.made.update(own.made)
         self._pages.roots, self._roots = [*self._roots, *roots], roots
@@ -186,28 +185,28 @@ class Copy:
         return count
 
     def adoption(self, seen: VersionVector | None = None) -> Adoption:
-        """Of the version that `update` has copied."""
+        """Return the change that gives the target key the copied version."""
         assert self._build is not None, "it was updated"
         return self._build.adoption(seen)
 
     async def elements(self, builder: Builder, begin: int, end: int) -> Elements:
-        """Some members of the version that `update` has copied."""
+        """Read the members from index `begin` to `end` of the copied version."""
         assert self._copied is not None, "it was updated"
         return await self._read(builder, partial(self._copied.slice, begin, end))
 
     def step(self) -> int:
-        """How many members `elements` should read at a time."""
+        """Return how many members to read at a time from the copied version."""
         assert self._copied is not None, "it was updated"
         return min(_MEMBERS_PER_STEP // 2, self._copied.chunk_members())
 
     async def _read(self, builder: Builder, reader: Callable[[], T]) -> T:
-        """Pages that other nodes have sent are kept for this one read only."""
+        """Run `reader`, and fetch the pages that it lacks. Fetched pages are kept only for this read."""
         pages = self._pages
         pages.fetched, pages.fetched_bytes = {}, 0
         builder.keep(pages)
 
         def read() -> T:
-            pages.misses = 0  # Otherwise each fetch would bring more and more pages that were not asked for.
+            pages.misses = 0  # Reset the read-ahead, which would otherwise grow with every fetch.
             return reader()
 
         return await paged_reads.fetching(self._session.database.store, read)

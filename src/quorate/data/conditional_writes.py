@@ -1,6 +1,6 @@
-"""A transaction that arrives in one request: conditions on some keys, and writes to others or the same.
+"""Runs a transaction that arrives in one request, as a list of conditions and a list of writes.
 
-It serves HTTP's transactions and `KV.TRANSACT`, with which the Python clients commit.
+It serves HTTP transactions and KV.TRANSACT, with which the Python clients commit.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from quorate.node.retries.operations import FOREIGN_CONTEXT
 class Condition(NamedTuple):
     key: Key
     kind: int
-    """`IF_ABSENT`, `IF_PRESENT`, or `IF_UNCHANGED` since the `context`."""
+    """One of `IF_ABSENT`, `IF_PRESENT` and `IF_UNCHANGED`. The last compares the key with `context`."""
     context: Context = EMPTY_CONTEXT
 
 
 async def write_if(session: Session, conditions: Sequence[Condition], writes: Sequence[PutRequest]) -> list[int]:
-    """Do all writes, in order, if all conditions hold. Returns the indexes of the conditions that do not."""
-    # Sorted, because the runner batches transactions with equal lists of keys.
+    """Apply all writes in order if all conditions hold. Returns the indexes of the conditions that failed."""
+    # Sort the keys, because the runner batches transactions whose lists of keys are equal.
     keys = sorted({*[one.key for one in conditions], *[(one.bucket, one.key) for one in writes]})
     _check(session, keys)
     for write in writes:
@@ -51,7 +51,7 @@ async def write_if(session: Session, conditions: Sequence[Condition], writes: Se
 
 
 async def snapshot(session: Session, keys: Sequence[Key]) -> list[GetResult]:
-    """What the keys held at one moment, with contexts that later conditions can use."""
+    """Read the keys as of one moment, with contexts that later conditions can use."""
 
     async def body(inside: Session) -> list[GetResult]:
         for key in keys:
@@ -78,6 +78,7 @@ async def _holds(inside: Session, condition: Condition) -> bool:
 
 
 def _stored(inside: Session, key: Key) -> GetResult:
-    """The key before any transaction of the batch. What those write has no valid context until it is committed."""
+    """Return the key as it was read before the batch. The batch's own writes have no valid context until they
+    commit."""
     assert inside.workspace is not None, "a transaction has a workspace"
     return inside.workspace.reads[key]

@@ -18,7 +18,7 @@ from quorate.node.store import KeyStore
 
 
 class Database:
-    """A node's keys, with the ports and caches that operations need. `random` gives a float in [0, 1)."""
+    """A node's store, with the ports and caches that operations need. `random` returns a float in [0, 1)."""
 
     def __init__(
         self,
@@ -37,16 +37,16 @@ class Database:
         self.value_bytes_max = value_bytes_max
         self.sorted_sets = RecentSortedSets(limits.RANKED_MEMBERS_MIN, limits.RANKED_MEMBERS_MAX)
         self.taken: dict[Key, frozenset[bytes]] = {}
-        """Key → the elements that pops are removing from it now."""
+        """For each key, the members that this node's pops are removing right now."""
         self.locks = KeyLocks()
         self.long_steps = LongSteps(clock, scheduler)
         self.lines = Lines(store, scheduler)
         self.contended: dict[Key, float] = {}
-        """Key → when a transaction last lost a race for it."""
+        """For each key, when a transaction last had a conflict on it."""
         self.waiting: dict[tuple[Key, ...], list[Any]] = {}
-        """Keys → the transactions that wait for them, and that will run together."""
+        """For each list of keys, the transactions that wait for their locks and will run as one batch."""
         self.workspaces = 0
-        """How many were created."""
+        """The number of workspaces created so far, which gives each a unique id."""
 
     def check_value(self, value: bytes) -> None:
         """Raise `CallerError` if a string is too large."""

@@ -1,4 +1,4 @@
-"""Keys of any type as a person browses them: a page of the contents, and edits that keep the key's lifetime."""
+"""Browses and edits keys of any type, for the dashboard. Edits keep the key's TTL."""
 
 from __future__ import annotations
 
@@ -39,20 +39,20 @@ from quorate.node.pages.members import Members
 
 class Row(NamedTuple):
     name: bytes
-    """A field, a member, the index of a list's element, or the id of a stream's entry."""
+    """A hash field, a set member, a list index or a stream id."""
     value: ElementValue | list[bytes]
 
 
 class Contents(NamedTuple):
     total: int
-    """Of all members. Of a HyperLogLog, its estimate."""
+    """The number of members in the whole key, or a HyperLogLog's estimate."""
     rows: list[Row]
     after: bytes | None = None
-    """Begins the next page. None: this is the last."""
+    """The cursor of the next page, or None on the last page."""
 
 
 async def contents(session: Session, key: Key, found: GetResult, after: bytes | None, limit: int) -> Contents:
-    """The members that follow the row named `after`, of the collection that a get has `found`."""
+    """Return a page of the collection in `found`, starting after the row named `after`."""
     if found.collection is None:
         return Contents(len(found.siblings), [])
     kind = found.collection.elements[0].name[:1]
@@ -86,11 +86,10 @@ def _index(text: bytes) -> int:
 
 
 async def save_string(session: Session, key: Key, value: bytes, content_type: str, seen: Context | None) -> bool:
-    """Replace the values that a reader has `seen`, or without a context create the key.
+    """Replace the values that the client has `seen`, or create the key if there is no context.
 
-    False: nothing was written, because the key was created, deleted or given another type since. In a `conflicts=none`
-    bucket, any change counts, and in an `lww` bucket any new value or increment. Elsewhere, a new value stays as a
-    sibling.
+    Returns False, and writes nothing, if the key was created, deleted or given another type since. In `conflicts=none`
+    and `lww` buckets, a new value also prevents the write. Elsewhere it stays as a sibling.
     """
     session.database.check_value(value)
     found = await session.get_before_write(key)
@@ -117,7 +116,7 @@ async def _put_if_unchanged(
 
 
 async def _is_met(write: Operation[object]) -> bool:
-    """False if the coordinator refuses the `write` for the condition in its first change."""
+    """Run `write`, and return False if the coordinator finds that the condition in its first change fails."""
     try:
         await write
     except Failed as error:
@@ -128,7 +127,7 @@ async def _is_met(write: Operation[object]) -> bool:
 
 
 def text_of(value: ElementValue) -> bytes | None:
-    """A member's value as a person sees it."""
+    """Format a member's value for display."""
     if isinstance(value, int | float):
         return repr(value).removesuffix(".0").encode()
     assert value is None or isinstance(value, bytes)
@@ -136,11 +135,11 @@ def text_of(value: ElementValue) -> bytes | None:
 
 
 async def if_key(session: Session, key: Key, exists: bool | None, change: Callable[[Session], Operation[bool]]) -> bool:
-    """Make a change only if the key `exists`, or only if it does not (None: in any case). False: nothing was written.
+    """Run `change` only if the key's existence matches `exists`, or always if that is None. Returns False if nothing
+    was written.
 
-    Adding to a collection that has expired or was deleted would create a key without its lifetime.
-
-    Only a transaction keeps the key as it was read. Without one, `change` must check `exists` again in its write.
+    This keeps an edit from recreating an expired or deleted collection without its TTL. Outside a transaction the key
+    may change after the read, so `change` must check `exists` again in its write.
     """
 
     async def body(inside: Session) -> bool:
@@ -158,9 +157,9 @@ async def set_member(
     seen: bytes | None = None,
     exists: bool | None = None,
 ) -> bool:
-    """Of a hash, set or sorted set. A score is text here. `exists`: as for `if_key`.
+    """Set a member of a hash, set or sorted set. A score is given as text, and `exists` is as for `if_key`.
 
-    False: the key is not as expected, or the member has another value than a reader has `seen`.
+    Returns False if the key is not as expected, or the member no longer has the value that the client has `seen`.
     """
     stored: ElementValue = value
     if kind == SORTED_SET:
@@ -182,12 +181,12 @@ async def set_member(
 
 
 async def add_element(session: Session, key: Key, element: bytes, exists: bool | None) -> bool:
-    """To a HyperLogLog. Otherwise as `set_member`."""
+    """Add an element to a HyperLogLog. `exists` and the result are as for `set_member`."""
     return await _change_if(session, key, exists, Change(RAISE, HYPERLOGLOG, registers_of([element])))
 
 
 async def _change_if(session: Session, key: Key, exists: bool | None, change: Change) -> bool:
-    """The key's coordinator checks `exists` in the write. Those of all releases can."""
+    """Apply `change`, and have the key's coordinator check `exists` in the same write."""
     if exists is None or session.workspace is not None:
         await elements.change(session, key, [change])
         return True
@@ -197,7 +196,7 @@ async def _change_if(session: Session, key: Key, exists: bool | None, change: Ch
 
 
 async def change_element(session: Session, key: Key, index: bytes, seen: bytes, value: bytes | None) -> bool:
-    """Replace or (None) remove an element of a list. False: another element is at this index by now."""
+    """Replace a list element, or remove it if `value` is None. Returns False if the index now holds another element."""
     at = _index(index)
 
     async def body(inside: Session) -> bool:

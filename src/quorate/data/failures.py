@@ -1,4 +1,4 @@
-"""How an operation of the data layer ends if the store cannot carry it out."""
+"""The exception with which an operation ends if the store cannot carry it out, and common failures."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ HAS_REGISTERS: Final = Failure("unavailable", "the bucket has just changed to co
 
 
 class Failed(Exception):
-    """The store has failed a request."""
+    """Raised when the store answers a request with a `Failure`."""
 
     def __init__(self, failure: Failure) -> None:
         super().__init__(failure.message)

@@ -1,4 +1,4 @@
-"""Runs one operation for each of many keys, a bounded number at a time. The keys do not change atomically."""
+"""Runs an operation on each of many keys, with bounded concurrency. The keys do not change atomically."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ Item = TypeVar("Item")
 T = TypeVar("T")
 
 _STARTED_PER_TURN: Final = 256
-"""Operations that end immediately, such as reads of local keys, would otherwise hold the event loop to the last one."""
+"""Yield after starting this many operations, because reads of local keys finish without waiting."""
 
 
 async def for_each(session: Session, items: Sequence[Item], operation: Callable[[Item], Operation[T]]) -> list[T]:
-    """The results, in the order of the items.
+    """Run `operation` on each item, and return the results in order.
 
-    After a failure, it starts no further operation, waits for those in flight, and raises.
+    After a failure, it starts no more operations, waits for those in flight, and raises.
     """
     if len(items) <= 1:
         return [await operation(item) for item in items]
@@ -49,7 +49,8 @@ class _FanOut:
         self.errors: list[Exception] = []
 
     def start(self, done: Callable[[None], None]) -> None:
-        """Start as many as the bound allows. A loop, not recursion: an operation may end immediately."""
+        """Start as many operations as the bound allows. This loops instead of recursing, since one may finish
+        immediately."""
         if self._starting:
             return
         self._starting = True
@@ -74,7 +75,7 @@ class _FanOut:
         return self._started - self.succeeded - len(self.errors)
 
     def _in_flight_max(self) -> int:
-        """One at a time while large values are being read."""
+        """Return the bound on concurrent operations, which drops to one while large values are being read."""
         return 1 if self._memory.reading_bytes >= FAN_OUT_READ_BYTES_MAX else FAN_OUT_REQUESTS_MAX
 
     async def _run(self, index: int) -> None:

@@ -1,11 +1,8 @@
-"""Redis's glob patterns on bytes: `*`, `?`, `[a-z]`, `[^x]` and backslash.
+"""Matches Redis's glob patterns on bytes: `*`, `?`, `[a-z]`, `[^x]` and backslash escapes.
 
-The stars split a pattern into segments of fixed lengths. The first and the last are compared with the ends of the text.
-Each other one takes its earliest match, which leaves the most for those after it. So nothing is tried twice, and the
-cost is at most pattern x text, in C.
-
-Rejected: one regular expression for the whole pattern. Several `*` then cost a power of the text's length, and patterns
-come from clients.
+The stars split a pattern into segments of fixed length. The first and last are compared with the ends of the text, and
+each other one takes its earliest match. There is no backtracking, so the cost is at most pattern size times text size.
+A single regular expression could take exponential time on a client's pattern.
 """
 
 from __future__ import annotations
@@ -25,7 +22,7 @@ class _Segment:
     """A part of a pattern without a `*`."""
 
     def __init__(self, parts: bytes | list[int | bytes]) -> None:
-        """`parts`: for each byte of the text, that byte, or an expression that matches it."""
+        """`parts` has one entry per byte to match: the byte itself, or a regular expression for it."""
         self.size = len(parts)
         literal = parts if isinstance(parts, bytes) else bytes([part for part in parts if isinstance(part, int)])
         self._literal = literal if len(literal) == len(parts) else None
@@ -49,14 +46,14 @@ Glob = list[_Segment]
 
 
 def literal_prefix(pattern: bytes) -> bytes:
-    """What every matching text begins with."""
+    """Return the prefix that every text matching `pattern` has."""
     found = _LITERAL.match(pattern)
     return b"".join(_ESCAPED.split(found[0])) if found else b""
 
 
 def compile_glob(pattern: bytes) -> Glob:
-    """The segments of a pattern, for `matches`."""
-    if not _SPECIAL.search(pattern):  # The usual pattern needs no loop over its bytes. One command may have thousands.
+    """Split a pattern into the segments that `matches` takes."""
+    if not _SPECIAL.search(pattern):  # Fast path for the usual pattern, since one command may have thousands.
         return list(map(_Segment, _STARS.split(pattern)))
     segments: list[list[int | bytes]] = [[]]
     at = 0
@@ -80,7 +77,8 @@ def compile_glob(pattern: bytes) -> Glob:
 
 
 def _set(pattern: bytes, at: int) -> tuple[bytes, int]:
-    """An expression for the set that begins at `at`, after its bracket, and where the pattern goes on."""
+    """Translate the character class that begins at `at`, after its `[`. Returns a regular expression, and the position
+    after the class."""
     negated = pattern[at : at + 1] == b"^"
     at += negated
     ranges = []
@@ -99,7 +97,7 @@ def _set(pattern: bytes, at: int) -> tuple[bytes, int]:
 
 
 def matches(glob: Glob, text: bytes) -> bool:
-    """Does the whole of `text` match?"""
+    """True if the pattern matches the whole of `text`."""
     first, last = glob[0], glob[-1]
     at, end = first.size, len(text) - last.size
     if len(glob) == 1:

@@ -1,8 +1,8 @@
-"""The patterns of KEYS and SCAN: which buckets they are about, and which names match.
+"""The patterns of KEYS and SCAN: which buckets must be listed, and which names match.
 
-In database 0, a pattern with a colon before its first wildcard is about one bucket: `carts:*`. Other patterns are about
-the default bucket and all buckets whose names can match, since `c*` matches `cats` as well as `carts:alice`. Every
-other database is one bucket (`base.databases`).
+In database 0, a pattern with a colon before its first wildcard, such as `carts:*`, covers one bucket. Other patterns
+cover the default bucket and all buckets whose names can match, since `c*` matches both `cats` and `carts:alice`. Every
+other database is a single bucket.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
 
 
 class KeyPattern:
-    """`database`: None stands for all of them. Raises `CallerError`."""
+    """A compiled pattern for one database, or for all if `database` is None. Raises `CallerError`."""
 
     __slots__ = ("_hidden", "_literal", "_skipped", "_test", "bucket", "is_everything", "prefix")
 
@@ -32,7 +32,7 @@ class KeyPattern:
         self._literal = literal = literal_prefix(pattern)
         self._test = None if pattern == literal + b"*" else compile_glob(pattern)
         self._skipped = len(databases.PREFIXES[database or 0])
-        """Bytes of a name before the part that the pattern describes."""
+        """The length of the database's prefix, which the pattern does not describe."""
         self._hidden = databases.PREFIXES[1:] if database == 0 and b":" not in literal else ()
         self.is_everything = database is None and pattern == b"*"
         self.bucket, self.prefix = ALL_BUCKETS, b""
@@ -41,10 +41,10 @@ class KeyPattern:
         elif b":" in literal:
             self.bucket, self.prefix = split_name(literal[:KEY_BYTES_MAX])
             if literal.startswith(_DEFAULT_PREFIX):
-                self.prefix = b""  # The names of some keys begin with that, and the keys do not.
+                self.prefix = b""  # Some names begin with `default:` although their keys do not.
 
     def buckets(self, rights: list[bytes]) -> list[bytes] | None:
-        """The buckets that can have matching keys, in order. None: the rights do not name them one by one."""
+        """Return the sorted buckets that can have matching keys, or None if the user's rights have wildcards."""
         if self.bucket != ALL_BUCKETS:
             return [self.bucket]
         among = self.among(rights)
@@ -61,16 +61,16 @@ class KeyPattern:
         return tuple(sorted(found))
 
     def lists(self, bucket: bytes) -> bool:
-        """False if this bucket belongs to another database, or the pattern names another one."""
+        """True if the pattern covers this bucket."""
         return bucket + b":" not in self._hidden if self.bucket == ALL_BUCKETS else bucket == self.bucket
 
     def request(self, bucket: bytes, limit: int, cursor: str, rights: list[bytes]) -> KeysRequest:
-        """For a page of keys, some of which may match."""
+        """Build the request for a page of candidate keys."""
         among = self.among(rights) if bucket == ALL_BUCKETS else ()
         return KeysRequest(bucket, self.prefix, limit, cursor, among=() if b"*" in among else among)
 
     def names(self, bucket: bytes, page: KeysPage, account: Account) -> list[bytes]:
-        """The names in database 0 of the keys of a page that match, and that the user may see."""
+        """Return the canonical names of the keys in `page` that match, and that the user may read."""
         if bucket == ALL_BUCKETS:
             names = [name for name in page.keys if not name.startswith(self._hidden)]
             if not account.everything:

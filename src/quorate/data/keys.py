@@ -1,4 +1,4 @@
-"""How the data layer names a key, and which buckets support an operation."""
+"""The type of a key in the data layer, and checks of whether a bucket supports an operation."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from quorate.node.crdt.changes import ALWAYS, IF_UNCHANGED
 from quorate.node.store import KeyStore
 
 Key = tuple[bytes, bytes]
-"""(bucket, key), as `base.keyspace.split_name` gives them."""
+"""A bucket and a key within it."""
 STREAMS_NEED = ("streams need", "their entries need one order on all nodes")
 
 
@@ -25,9 +25,10 @@ def check_element_name(size: int) -> None:
 
 
 def require_no_conflicts(store: KeyStore, keys: Iterable[Key], *why: str) -> None:
-    """Raise `CallerError` unless all keys are in `conflicts=none` buckets, or `Failed` if this node cannot tell.
+    """Raise `CallerError` unless all keys are in `conflicts=none` buckets, or `Failed` if this node is not serving.
 
-    `why`: what needs such a bucket ("lists need") and the reason. Without them, the error is about a condition.
+    `why` has the two parts of the message: the feature, such as "lists need", and the reason. The default is about
+    conditions.
     """
     for bucket in dict.fromkeys([bucket for bucket, _ in keys]):
         if not store.bucket_properties(bucket).serialised:
@@ -35,25 +36,27 @@ def require_no_conflicts(store: KeyStore, keys: Iterable[Key], *why: str) -> Non
 
 
 def require_streams(store: KeyStore, keys: Iterable[Key]) -> None:
-    """Raise unless these keys can hold streams. `store` is the node, and not a workspace."""
+    """Raise unless these keys can hold streams. `store` must be the node, not a transaction's workspace."""
     if not store.serves:
         raise Failed(NOT_SERVING)
     require_no_conflicts(store, keys, *STREAMS_NEED)
 
 
 def condition_of_context(store: KeyStore, bucket: bytes, context: Context | None) -> int:
-    """The condition (`node.crdt.changes`) that a put's context implies.
+    """Return the condition that a put's context implies.
 
-    A `conflicts=none` bucket has no siblings to keep a value that the writer has not seen, so the put must fail.
+    A `conflicts=none` bucket has no siblings in which to keep a value that the writer has not seen, so such a put must
+    fail.
     """
     if context is None or not store.bucket_properties(bucket).serialised:
         return ALWAYS
-    names_a_state = context.clock or (context.key_hash and not context.time)  # Else the writer has seen nothing.
+    names_a_state = context.clock or (context.key_hash and not context.time)  # Otherwise the context is empty.
     return IF_UNCHANGED if names_a_state else ALWAYS
 
 
 def require_lasting_kind(store: KeyStore, keys: Iterable[Key]) -> None:
-    """Before writing several keys one by one: raise `Failed` if their buckets are about to have transactions.
+    """Raise `Failed` if the keys' buckets are changing to `conflicts=none`. Call it before writing several keys one by
+    one.
 
     Other nodes may have switched already, and their clients rely on isolation.
     """
@@ -64,15 +67,15 @@ def require_lasting_kind(store: KeyStore, keys: Iterable[Key]) -> None:
 
 
 def require_writable(store: KeyStore, keys: Iterable[Key]) -> None:
-    """Before writing several keys one by one: raise `CallerError` if a read-only bucket would stop that halfway."""
+    """Raise `CallerError` if a key is in a read-only bucket, so that a write of several keys does not stop halfway."""
     for bucket in dict.fromkeys([bucket for bucket, _ in keys]):
         if store.bucket_properties(bucket).read_only:
             raise CallerError(is_read_only(bucket))
 
 
 def is_same_version(one: Context, other: Context) -> bool:
-    """True if two reads of a key have found it unchanged.
+    """True if two reads have found the same version of a key.
 
-    An absent key may have been written before its bucket was deleted.
+    The bucket's epoch counts too, since an absent key may have been written before its bucket was deleted.
     """
     return one.clock == other.clock and is_same_bucket_epoch(one.key_hash, other.key_hash)

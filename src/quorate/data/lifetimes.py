@@ -1,6 +1,6 @@
-"""How a write passes a key's lifetime on. `types/expiry.py` has the commands that change it.
+"""Converts between TTLs and expiry times, for writes that keep a key's expiry.
 
-An *expiry* is Unix milliseconds, `NEVER`, or `BUCKET`. A *ttl* is milliseconds from now, or one of the same constants.
+An *expiry* is in Unix milliseconds, and a *ttl* in milliseconds from now. Both can also be `NEVER` or `BUCKET`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from quorate.dynamo.versions.record import Context, Sibling
 
 NEVER: Final = 0
 BUCKET: Final = -1
-"""The key has no lifetime of its own: the bucket's `ttl`, if there is one, counts from the last write."""
+"""The key has no TTL of its own. The bucket's `ttl`, if any, counts from the last write."""
 TTL_MS_MAX: Final = TTL_S_MAX * 1000
 
 
@@ -30,18 +30,18 @@ def ttl_until(expiry_ms: int, now_ms: int) -> int:
 
 
 def follows_bucket(value: Sibling) -> bool:
-    """True if the value has no lifetime of its own."""
+    """True if the value has no TTL of its own, and so uses its bucket's."""
     return own_expiry_ms(value.kind, value.expiry_ms) == BUCKET
 
 
 def expiring_at(request: PutRequest, expiry_ms: int, now_ms: int) -> PutRequest:
-    """`request` with this exact expiry."""
+    """Return `request` with this exact expiry."""
     return replace(request, ttl_ms=ttl_until(expiry_ms, now_ms), expiry_ms=min(expiry_ms, now_ms + TTL_MS_MAX))
 
 
 def string_put(
     key: Key, value: bytes, content_type: str, expiry_ms: int, now_ms: int, seen: Context | None = None
 ) -> PutRequest:
-    """A put that keeps an expiry exactly. A ttl alone would end later by the time that the write takes."""
+    """Build a put of a string with an exact expiry. A relative TTL would be extended by the duration of the write."""
     ttl_ms = ttl_until(expiry_ms, now_ms)
     return PutRequest(*key, value, content_type, seen, ttl_ms=ttl_ms, expiry_ms=max(0, expiry_ms))

@@ -1,6 +1,6 @@
 """Operations on all keys that match a pattern and that the user may read.
 
-They go through the keys page by page, follow changes of the user's rights, and end if the client disconnects.
+They list the keys page by page, check the user's rights for each page, and stop if the client disconnects.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from quorate.data.types import generic
 from quorate.dynamo.quorum.requests import PutRequest
 
 Drop = Callable[[list[bytes]], Awaitable[bool]]
-"""Deletes whole buckets. False: that is not possible now, and nothing was done."""
+"""Deletes whole buckets. Returns False, without deleting any, if that is not possible now."""
 
 DROPPED_KEYS_MIN: Final = 1_000
 """A flush deletes a bucket as a whole when it has found this many keys in it."""
@@ -30,16 +30,16 @@ _COUNTED_BUCKETS_MAX: Final = 10_000
 _DELETE_ATTEMPTS_MAX: Final = 100
 _DELETE_RETRY_MS: Final = 50
 _NAME_BYTES: Final = 8
-"""What a name takes in a reply, beside its own bytes."""
+"""The bytes that each name adds to a reply, beyond its own length."""
 
 
 async def _page(
     session: Session, pattern: KeyPattern, cursor: str, limit: int, to_write: bool = False
 ) -> tuple[list[bytes], str]:
-    """Some names, and the cursor that follows them.
+    """Return a page of names, and the cursor of the next page.
 
-    If the user's rights name the buckets that can match, they are listed one after the other, and a cursor begins with
-    its bucket. Otherwise one walk covers all buckets.
+    If the user's rights name specific buckets, they are listed one by one, and the cursor begins with its bucket.
+    Otherwise a single listing covers all buckets.
     """
     rights = session.account.rights(to_write)
     buckets = pattern.buckets(rights)
@@ -49,7 +49,7 @@ async def _page(
     for place, bucket in enumerate(later):
         if place and len(found) >= limit:
             return found, f"{bucket.hex()}."
-        # Another bucket than the cursor's begins anew. That also covers a change of rights between two pages.
+        # The cursor applies only to its own bucket, which the user may have lost the right to since the last page.
         request = pattern.request(bucket, limit - len(found), inside if bucket.hex() == at else "", rights)
         page = await session.keys(request)
         session.renew_rights()
@@ -60,7 +60,7 @@ async def _page(
 
 
 class _Pages:
-    """Iterates over the names, a page at a time. A page may be empty."""
+    """Iterates over the matching names, a page at a time. A page may be empty."""
 
     def __init__(self, session: Session, pattern: KeyPattern, to_write: bool = False) -> None:
         self._to_write = to_write
@@ -79,7 +79,7 @@ class _Pages:
         if self._cursor == "":
             raise StopAsyncIteration
         if self._cursor is not None:
-            await session.pause()  # The store may answer every page immediately.
+            await session.pause()  # Yield, because the store may return every page without waiting.
         if not session.connected:
             raise Failed(Failure("unavailable", "the client closed the connection"))
         names, self._cursor = await _page(
@@ -91,7 +91,7 @@ class _Pages:
 async def scan(
     session: Session, pattern: KeyPattern, cursor: str, count: int, type_name: str
 ) -> tuple[list[bytes], str]:
-    """One page of names, optionally of one type only, and the cursor of the next page."""
+    """Return one page of names, optionally of a single type, and the cursor of the next page."""
     found, cursor = await _page(session, pattern, cursor, min(count, LIST_PAGE_KEYS_MAX))
     if type_name:
         types = await for_each(session, found, lambda name: generic.type_of(session, split_name(name)))
@@ -115,7 +115,7 @@ async def names(session: Session, pattern: KeyPattern, count_max: int | None = N
 
 
 async def count(session: Session, pattern: KeyPattern, enough: float = inf) -> int:
-    """The number of matching keys. It stops counting when there are more than `enough`."""
+    """Count the matching keys, but stop once there are more than `enough`."""
     total = 0
     async for page in _Pages(session, pattern):
         total += len(page)
@@ -125,7 +125,7 @@ async def count(session: Session, pattern: KeyPattern, enough: float = inf) -> i
 
 
 async def random_name(session: Session, pattern: KeyPattern) -> bytes | None:
-    """A name from the first page that has one."""
+    """Return a random name from the first page that is not empty."""
     async for page in _Pages(session, pattern):
         if page:
             return page[int(session.database.random() * len(page))]
@@ -134,9 +134,9 @@ async def random_name(session: Session, pattern: KeyPattern) -> bytes | None:
 
 class Flushed(NamedTuple):
     keys: int
-    """Deleted one by one."""
+    """The number of keys that were deleted one by one."""
     buckets: list[bytes]
-    """Deleted as a whole."""
+    """The buckets that were deleted as a whole."""
 
 
 def _is_writable(session: Session, bucket: bytes) -> bool:
@@ -144,7 +144,7 @@ def _is_writable(session: Session, bucket: bytes) -> bool:
 
 
 async def _delete(session: Session, key: tuple[bytes, bytes]) -> None:
-    """A long flush meets moments of overload, some of which it causes. It waits for them to pass."""
+    """Delete a key, and retry during overload, which a long flush can cause itself."""
     for attempts_left in reversed(range(_DELETE_ATTEMPTS_MAX)):
         try:
             await session.put(PutRequest(*key, delete=True))
@@ -157,12 +157,12 @@ async def _delete(session: Session, key: tuple[bytes, bytes]) -> None:
 
 
 async def delete_all(session: Session, pattern: KeyPattern, drop: Drop | None, named: Iterable[bytes] = ()) -> Flushed:
-    """Delete all keys of a database, or of all, that the user may write, except read-only ones. The pattern is `*`.
+    """Delete all keys of a database, or of all databases, that the user may write. Read-only buckets are spared.
 
-    A bucket that turns out to be large is deleted as a whole. Small ones are not: that takes a new version of the ring,
-    which needs all members and slows the next write of every `conflicts=none` key.
+    A large bucket is deleted as a whole. A small one is deleted key by key, because deleting a bucket changes the ring,
+    which needs all members.
 
-    `named`: the buckets that have properties of their own. Nothing is deleted if one holds a protected table.
+    `named` lists the buckets with properties of their own. If one holds a protected table, nothing is deleted.
     """
     reached = [bucket for bucket in named if pattern.lists(bucket) and _is_writable(session, bucket)]
     await protection.check_deletion(session, reached)
@@ -181,13 +181,13 @@ async def delete_all(session: Session, pattern: KeyPattern, drop: Drop | None, n
                 session.has_written, session.progress = True, f"{len(dropped)} buckets deleted, then"
                 if whole:
                     break
-                pages.restart()  # A cursor does not outlive its bucket.
+                pages.restart()  # The cursor became invalid when its bucket was deleted.
                 continue
             drop = None
         if len(seen) > _COUNTED_BUCKETS_MAX:
             seen = Counter(dict(seen.most_common(_COUNTED_BUCKETS_MAX // 2)))
         if not deleted and not dropped:
-            session.progress = ""  # If a delete fails, `for_each` counts those that are done.
+            session.progress = ""  # If a delete fails, `for_each` then reports how many succeeded.
         await for_each(session, keys, lambda key: _delete(session, key))
         deleted += len(keys)
         session.progress = f"at least {deleted} keys deleted, then"

@@ -1,4 +1,5 @@
-"""JSON of several megabytes, in steps between which other requests run. The results equal those of `json`."""
+"""Encodes and decodes megabytes of JSON in steps, between which other requests run. The results equal those of
+`json`."""
 
 from __future__ import annotations
 
@@ -13,7 +14,7 @@ from quorate.base.steps import Divided
 
 _CHARACTERS_PER_STEP: Final = 1 << 14
 _SHORT_BYTES: Final = 1 << 18
-"""The C code of `json` handles this much in one step."""
+"""JSON up to this size is handled in a single step."""
 _FRAGMENTS_PER_STEP: Final = 1 << 13
 _encode: Final = msgspec.json.Encoder().encode
 _fragments: Final = json.JSONEncoder(separators=(",", ":")).iterencode
@@ -23,7 +24,7 @@ _VISIBLE: Final = re.compile(r"[^ \t\n\r]")
 
 def encoded(document: Any) -> Divided[bytes]:
     try:
-        return _encode(document)  # It is fast enough for one step, but refuses lone surrogates.
+        return _encode(document)  # msgspec is fast enough for one step, but refuses lone surrogates.
     except UnicodeEncodeError:
         pass
     parts: list[bytes] = []
@@ -39,9 +40,9 @@ def encoded(document: Any) -> Divided[bytes]:
 
 
 def decoded(data: bytes, items_max: int) -> Divided[Any]:
-    """If it is an array or object of more than `items_max` items, the rest may be left out.
+    """Decode JSON. Items of the top-level array or object beyond `items_max` + 1 may be left out.
 
-    Raises `ValueError`, `RecursionError`.
+    Raises `ValueError` or `RecursionError`.
     """
     if len(data) <= _SHORT_BYTES:
         return json.loads(data)
@@ -56,7 +57,8 @@ def decoded(data: bytes, items_max: int) -> Divided[Any]:
 
 
 def _container(text: str, at: int, items_max: float = inf) -> Divided[tuple[Any, int]]:
-    """The array or object at `at`, and its end. An array in an array is one item, such as an entry of a stream."""
+    """Decode the array or object at `at`, and return it with its end. An array inside an array is decoded in one
+    step."""
     is_object = text[at] == "{"
     found: Any = {} if is_object else []
     closing, nested = ("}", ("{", "[")) if is_object else ("]", ("{",))

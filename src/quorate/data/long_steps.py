@@ -1,6 +1,6 @@
 """Spreads long computations over the iterations of the event loop.
 
-A pause alone is not enough: a hundred operations that pause together also continue together, in one iteration.
+A plain pause is not enough, because a hundred operations that pause together also resume in the same iteration.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _SPENT_MS_MAX: Final = 4 * ISOLATED_TURN_MS
 
 
 class LongSteps:
-    """Runs one long step of all of a server's requests in each iteration, in the order of their arrival."""
+    """Lets one long step run per iteration of the event loop, in order of arrival."""
 
     def __init__(self, clock: Clock, scheduler: Scheduler) -> None:
         self._clock = clock
@@ -30,22 +30,22 @@ class LongSteps:
 
     @property
     def is_spent(self) -> bool:
-        """True if this iteration has had enough of the work that `note` reports."""
+        """True if the steps reported with `note` have used up this iteration's time."""
         return self._spent_ms > _SPENT_MS_MAX
 
     def note(self, duration_ms: float) -> None:
-        """Report a step whose length was not known before, such as a script."""
+        """Report the duration of a step whose length was not known in advance, such as a script."""
         if duration_ms > _SHORT_MS:
             if not self._spent_ms:
                 self._scheduler.call_soon(self._forget)
             self._spent_ms += duration_ms
 
     async def wait(self) -> None:
-        """Return in an iteration in which no other long step runs."""
+        """Wait for an iteration in which no other long step runs."""
         await steps.Wait(self._add)
 
     async def run(self, work: steps.Divided[T]) -> T:
-        """The result of `work`, which waits whenever it has used up a few milliseconds."""
+        """Run `work` to its end, and wait for another iteration after every few milliseconds."""
         ends_ms = self._clock.monotonic_ms() + ISOLATED_TURN_MS
         while True:
             try:

@@ -1,11 +1,11 @@
-"""Moves a value, or a part of one, between two keys.
+"""Moves a value, or some members, from one key to another.
 
-In `conflicts=none` buckets a move is a transaction. Elsewhere it writes the target first, and then removes from the
-source only the versions that it has read. So a failure or a race can leave a duplicate, but loses nothing. Claims on
-both keys (`node.leases.move_locks`) keep two moves from both being acknowledged with the same value.
+In `conflicts=none` buckets a move is a transaction. Elsewhere it writes the target first, and then removes only the
+versions of the source that it has read. So a failure or race can leave a duplicate, but loses nothing. A lock on both
+keys keeps two moves of the same value from both succeeding.
 
-Regions receive the two writes in any order. So other regions store the target before the move removes anything
-(`node.regions.moved_copies`), and a move is refused while one of them is out of reach.
+Other regions can receive the two writes in any order. So they must store the target before the source is removed, and a
+move is refused while a region is unreachable.
 """
 
 from __future__ import annotations
@@ -42,7 +42,8 @@ _OVERTAKEN: Final = Failure("unknown", "another store or move may have written t
 
 
 async def run(session: Session, source: Key, target: Key, body: Callable[[Session], Operation[T]]) -> T:
-    """Run `body`, which calls `begin`, writes the target and then calls `remove` or `remove_large`."""
+    """Run a move, in a transaction or under locks. `body` calls `begin`, writes the target, and then calls `remove` or
+    `remove_large`."""
     if session.workspace or source == target or session.spans([source, target]):
         return await atomically_if_possible(session, [source, target], body)
     require_lasting_kind(session.store, [source, target])
@@ -51,10 +52,10 @@ async def run(session: Session, source: Key, target: Key, body: Callable[[Sessio
 
 
 async def in_turn(session: Session, key: Key, body: Callable[[Session], Operation[T]], ends_ms: float) -> T:
-    """Run `body`, which reads and then writes `key`, with the claim of a target. Waits for it until about `ends_ms`.
+    """Lock `key`, and run `body`, which reads and then writes it. Waits for the lock until about `ends_ms`.
 
-    If the claim has lapsed, the write fails with `CLAIM_LAPSED`. The claim needs no majority and no other region, so
-    the write must be one that merges.
+    If the lock has expired, the write fails. The lock needs no majority and no other region, so the write must be one
+    that merges.
     """
     session.claim = token = _new_token(session)
     try:
@@ -70,7 +71,7 @@ async def in_turn(session: Session, key: Key, body: Callable[[Session], Operatio
 
 
 async def claim_target(session: Session, key: Key, ends_ms: float = 0) -> None:
-    """Take the claim of `in_turn`. If it is taken again, others may have written the key in between."""
+    """Take or renew the session's lock on `key`. If the lock had expired, others may have written the key since."""
     await _claim(session, key, Change(CLAIM_TARGET, b"", session.claim), ends_ms)
 
 
@@ -82,7 +83,7 @@ async def _with_claims(session: Session, source: Key, keys: list[Key], body: Cal
     token = _new_token(session)
     asked: list[Key] = []
     try:
-        for key in sorted(keys):  # One order for all moves, so that no two wait for each other.
+        for key in sorted(keys):  # All moves lock their keys in the same order, to avoid deadlocks.
             asked.append(key)
             claim = Change(CLAIM_SOURCE if key == source else CLAIM_TARGET, b"", token)
             answer = await _claim(session, key, claim)
@@ -110,21 +111,21 @@ async def _claim(session: Session, key: Key, claim: Change, ends_ms: float = 0) 
 
 
 async def _ask(session: Session, key: Key, change: Change) -> PutResult | Failure:
-    """A claim stores nothing, so it does not count as a write of the command."""
+    """Send a lock request. It uses a separate session, because it does not count as a write of the command."""
     apart = session.fork()
     apart.claim = 0
     return await apart.outcome(apart.put(PutRequest(*key, changes=(change,))))
 
 
 async def _release(session: Session, keys: list[Key], token: int) -> list[Key]:
-    """Returns the keys whose claims had lasted."""
+    """Release the locks, and return the keys whose locks had not expired."""
     session.claimed, session.claim = None, 0
     answers = {key: await _ask(session, key, Change(RELEASE, b"", token)) for key in reversed(keys)}
     return [key for key, answer in answers.items() if isinstance(answer, PutResult) and answer.outcomes[0]]
 
 
 def begin(session: Session, source: Key, target: Key) -> None:
-    """Raise `Failed` if a region that needs the copy is out of reach."""
+    """Prepare a move. Raises `Failed` if a region that needs the copy is unreachable."""
     copy = session.store.begin_move(source, target)
     if isinstance(copy, Failure):
         raise Failed(copy)
@@ -132,15 +133,16 @@ def begin(session: Session, source: Key, target: Key) -> None:
 
 
 async def remove(session: Session, source: Key, read: GetResult | Elements) -> None:
-    """Remove a whole value or some elements, as they were `read`. What was written or added since then stays."""
+    """Remove the value or members that were `read` from the source. Anything written since then stays."""
     await _secure_copy(session)
     await _remove(session, source, read)
 
 
 async def _secure_copy(session: Session, patience_ms: int = 0) -> None:
-    """If the removal reached a region before the copy, losing the other regions would lose the value.
+    """Wait until other regions have stored the target. Otherwise the removal could reach a region first, and an outage
+    would lose the value.
 
-    Tries again for `patience_ms`. The pages that have arrived stay, so each attempt gets further.
+    It retries for `patience_ms`. Pages that have arrived stay, so each attempt gets further.
     """
     session.progress = _COPIED
     if session.moved is None:
@@ -162,7 +164,7 @@ async def _remove(session: Session, source: Key, read: GetResult | Elements) -> 
     try:
         result = await session.put(PutRequest(*source, changes=_by_version(read) if by_version else _by_value(read)))
     except Failed as error:
-        if error.failure.kind != "wrong type":  # Otherwise, another client has replaced the source.
+        if error.failure.kind != "wrong type":  # A wrong type means that another client has replaced the source.
             raise
         return
     if session.is_register(source) and not all(result.outcomes):
@@ -176,9 +178,9 @@ async def remove_large(
     elements: Callable[[int, int], Operation[Elements]],
     step: int,
 ) -> None:
-    """As `remove`, for a paged collection whose members `elements(begin, end)` gives.
+    """Remove a paged collection from the source, like `remove`.
 
-    One write removes it if the key is still as it was `read`. Otherwise each write removes `step` members.
+    A single write removes it if the key is unchanged since it was `read`. Otherwise each write removes `step` members.
     """
     await _secure_copy(session, REQUEST_TIMEOUT_MAX_MS)
     try:
@@ -202,7 +204,7 @@ def _by_version(read: GetResult | Elements) -> tuple[Change, ...]:
 
 
 def _by_value(read: GetResult | Elements) -> tuple[Change, ...]:
-    """Marks cannot be stored in a register."""
+    """Build removals that match by value, because a `conflicts=none` key cannot record which versions were removed."""
     if isinstance(read, GetResult):
         return (Change(WITHDRAW, COUNTER, read.siblings[-1].value),)
     return tuple([Change(WITHDRAW, name, value) for name, value in assigned_again(read)])

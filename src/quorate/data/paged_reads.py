@@ -1,7 +1,7 @@
-"""Reads of paged collections.
+"""Reads collections that are stored as trees of pages.
 
-A get returns only the roots of a paged collection. Pages never change, so everything that is read below those roots is
-from one moment. A replica has the pages itself, and other nodes fetch those that they need.
+A get returns only the roots. Pages are immutable, so everything below these roots is a consistent snapshot. A replica
+has the pages locally, and other nodes fetch those that they need.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def members(store: KeyStore, key: Key, collection: Collection) -> PagedMembers:
 
 
 async def fetching(store: KeyStore, reader: Callable[[], T]) -> T:
-    """Run `reader` until it lacks no page."""
+    """Run `reader`, and run it again after fetching any pages that it lacks."""
     while True:
         try:
             return reader()
@@ -49,7 +49,8 @@ async def fetching(store: KeyStore, reader: Callable[[], T]) -> T:
 
 
 async def fetch_missing(store: KeyStore, error: StorageError) -> None:
-    """Prepare to repeat a read that has raised `error`, or raise `Failed`."""
+    """Fetch the pages that `error` reports as missing, so that the read can be retried. Raises `Failed` for other
+    errors."""
     if not isinstance(error, PagesMissing):
         raise Failed(Failure("unavailable", f"this node's disk failed: {error}"))
     failure = await steps.Wait[Failure | None](partial(store.fetch_pages, error))
@@ -58,14 +59,14 @@ async def fetch_missing(store: KeyStore, error: StorageError) -> None:
 
 
 def members_in(session: Session, key: Key, found: GetResult) -> Members:
-    """Of the collection that a get has `found`, paged or not. Read them with `fetching`."""
+    """Return the members of the collection in `found`, paged or not. Read them with `fetching`."""
     if found.collection is None or not found.collection.is_paged:
         return Members(() if found.collection is None else found.collection.elements)
     return members(session.store, key, found.collection)
 
 
 async def look(session: Session, key: Key, found: GetResult, reader: Callable[[Members], T]) -> T:
-    """What `reader` finds in the collection that a get has `found`."""
+    """Apply `reader` to the collection in `found`, fetching pages as needed."""
     if found.collection is None or not found.collection.is_paged:
         return reader(members_in(session, key, found))
     return await fetching(session.store, partial(reader, members_in(session, key, found)))
@@ -78,14 +79,15 @@ async def in_parts(
     read: Callable[[int, int], Sequence[T]],
     size_of: Callable[[Sequence[T]], int],
 ) -> list[T]:
-    """All that `read(begin, end)` gives for `span`. Other requests run after each `step` members."""
+    """Call `read(begin, end)` on each `step` members of `span`, and join the results. Other requests run between the
+    calls."""
     found: list[T] = []
     size_bytes = 0
     for begin in span[::step]:
         if begin > span.start:
             await session.pause()
         part = await fetching(session.store, partial(read, begin, min(begin + step, span.stop)))
-        if len(span) > step:  # A single part is bounded by its reader.
+        if len(span) > step:  # A single part is already bounded by its reader.
             size_bytes += size_of(part)
         if size_bytes > COLLECTION_READ_BYTES_MAX:
             raise CallerError(TOO_MUCH)
@@ -100,7 +102,7 @@ async def if_one_write(
     read: Callable[[int, int], Sequence[T]],
     size_of: Callable[[Sequence[T]], int],
 ) -> list[T] | None:
-    """As `in_parts`. None: one write cannot hold the members in `spans`."""
+    """Read `spans` like `in_parts`, but return None if their members are too many or too large for one write."""
     if sum(map(len, spans)) > ELEMENTS_MAX:
         return None
     found: list[T] = []
@@ -111,7 +113,7 @@ async def if_one_write(
                 await session.pause()
             try:
                 part = await fetching(session.store, partial(read, begin, min(begin + step, span.stop)))
-            except CallerError:  # They are too large even for one read.
+            except CallerError:  # The members are too large even for one read.
                 return None
             found += part
             size_bytes += size_of(part)
@@ -131,7 +133,7 @@ def size_in_pages(found: GetResult) -> int:
 
 
 async def each_part(session: Session, found: Members, take: Callable[[Elements], None]) -> None:
-    """Call `take` with all elements, some members at a time. Other requests run in between."""
+    """Pass all members to `take`, a chunk at a time. Other requests run between the chunks."""
     if not isinstance(found, PagedMembers):
         take(found.elements)
         return
@@ -148,7 +150,7 @@ async def each_part(session: Session, found: Members, take: Callable[[Elements],
 
 
 async def whole(session: Session, key: Key, found: GetResult) -> GetResult:
-    """`found` with all elements of its collection. Other requests run in between."""
+    """Return `found` with all members of its collection loaded. Other requests run during the read."""
     collection = found.collection
     if collection is None or not collection.is_paged:
         return found
@@ -159,7 +161,7 @@ async def whole(session: Session, key: Key, found: GetResult) -> GetResult:
 
 
 async def as_one_value(session: Session, key: Key, found: GetResult) -> GetResult:
-    """As `whole`, for a collection that is treated as one value. That must fit into one write."""
+    """Load a collection like `whole`, but raise `CallerError` if it would not fit into one write."""
     if found.collection is not None and found.collection.is_paged:
         paged = paged_in(found.collection.elements[0])
         if paged.count > ELEMENTS_MAX or paged.size_bytes > ONE_VALUE_BYTES_MAX:
@@ -168,10 +170,10 @@ async def as_one_value(session: Session, key: Key, found: GetResult) -> GetResul
 
 
 async def as_typed_value(session: Session, key: Key, found: GetResult) -> GetResult:
-    """`found`, with a paged collection as its only sibling (`data.typed_values`)."""
+    """Return `found` with a paged collection converted to a single JSON sibling."""
     if not size_in_pages(found):
         return found
-    await session.pause()  # One command may read many keys.
+    await session.pause()  # Yield, because one command may convert many keys.
     found = await as_one_value(session, key, found)
     if found.collection is None:
         return found
@@ -183,7 +185,7 @@ async def get_whole(session: Session, key: Key) -> GetResult:
 
 
 async def put(session: Session, request: PutRequest) -> PutResult:
-    """A put whose refusal has the whole value that the key holds."""
+    """Send a put. If its condition fails, the result includes the key's whole current value."""
     return await with_whole_before(session, (request.bucket, request.key), await session.put(request))
 
 

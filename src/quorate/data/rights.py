@@ -14,14 +14,14 @@ class Need(Enum):
     """The right that a call needs. `api.resp.rights` and `api.http.rights` list them."""
 
     NOTHING = auto()
-    """Every user may call it."""
+    """Any user may make the call."""
     READ = auto()
-    """To read the bucket."""
+    """The user must be allowed to read the bucket."""
     WRITE = auto()
-    """To write the bucket."""
+    """The user must be allowed to write the bucket."""
     ADMIN = auto()
     ACTION = auto()
-    """An admin, and a line in the audit log."""
+    """The user must be an admin, and the call is written to the audit log."""
 
 
 def require(account: Account, need: Need, bucket: bytes = b"") -> None:

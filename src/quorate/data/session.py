@@ -1,11 +1,10 @@
-"""A session runs one command of one user. All its reads and writes pass through it.
+"""A session runs one command of one user. All the command's reads and writes pass through it.
 
-So the session applies the rules that are the same for every command and protocol:
-
+It applies the rules that are the same for every command and protocol:
 - Rights: each read and write is checked against the user's account.
-- The deadline: each request to the store gets the time that is left.
-- Memory: values count for the client while the command holds them.
-- The outcome: a command that fails after one of its writes reports "unknown", never "not done".
+- Deadline: each request to the store gets the time that is left.
+- Memory: values are charged to the client while the command holds them.
+- Outcome: a command that fails after one of its writes reports "unknown", never "not done".
 """
 
 from __future__ import annotations
@@ -40,15 +39,15 @@ from quorate.node.users.users import EVERYTHING, Account
 T = TypeVar("T")
 R = TypeVar("R", PutRequest, ExpiryRequest)
 Operation = Coroutine[Any, Any, T]
-"""A call of an `async` function of this layer. It raises `Failed` or `CallerError`."""
+"""A coroutine of the data layer. It may raise `Failed` or `CallerError`."""
 
 _ELEMENT_BYTES: Final = 100
-"""The memory of an element, without its name and value."""
+"""The memory that one element of a collection takes, beyond its name and value."""
 _BEHIND: Final = Failure("unavailable", "the replicas that answered have missed writes of this key; nothing was moved")
 
 
 class Options(NamedTuple):
-    """What a client has chosen for a command. Zero: the default."""
+    """The quorums and timeout that a client has chosen for a command. Zero selects the default."""
 
     r: int = 0
     w: int = 0
@@ -60,47 +59,47 @@ DEFAULTS: Final = Options()
 
 
 class Session:
-    """Create one for each command. A front end overrides `hold`, `reserve`, `renew_rights` and `connected`."""
+    """The context of one command. A front end overrides `hold`, `reserve`, `renew_rights` and `connected`."""
 
     def __init__(self, database: Database, account: Account = EVERYTHING, options: Options = DEFAULTS) -> None:
         self.database = database
         self.account = account
         self.store: KeyStore = database.store
         self.workspace: Workspace | None = None
-        """Set inside a transaction, where it is also the `store`."""
+        """The copies of the keys inside a transaction, where it is also the `store`. None outside."""
         self.in_script = False
-        """Lua has called the command, and cannot wait."""
+        """True while Lua is waiting for this command, which therefore cannot pause."""
         self.script_is_late: Callable[[], bool] = _never
         self.has_written = False
         self.progress = ""
-        """Describes the part that is done, for the error if the command fails now."""
+        """Describes the part of the command that is done, for the error message if the rest fails."""
         self.resolve_ms = 0
         """How long a transaction keeps trying to learn the outcome of a commit that got no answer."""
         self.keeps_resolving: Callable[[], bool] = _never
-        """While this is true, a transaction continues beyond `resolve_ms`, without the locks of its keys."""
+        """While this returns True, a transaction keeps trying beyond `resolve_ms`, without the locks of its keys."""
         self.has_left: Callable[[], bool] = _never
-        """True once the client of a pop or GETDEL has given up. The store then takes nothing for it."""
+        """Returns True once the client of a pop or GETDEL has given up. The store then removes nothing for it."""
         self.mark_suffices = False
-        """A commit of several keys needs no receipt: its mark shows the outcome for `ISOLATED_MS_MAX`."""
+        """True if a commit of several keys needs no completion record, because its commit record lasts long enough."""
         self.claimed: tuple[Key, VersionVector] | None = None
-        """The source of a move, and the writes that a read of it must include (`moves`)."""
+        """The source key of a move, and the writes that a read of it must include."""
         self.claim = 0
-        """The token of the claim that its writes depend on (`moves.in_turn`)."""
+        """The token of the lock that this session's writes require, or 0."""
         self.moved: tuple[Key, MovedCopy] | None = None
-        """The target of a move, if other regions need its copy."""
+        """The target key of a move and its copy, if other regions must store that copy first."""
         self.read_before_write: GetResult | None = None
-        """The latest. A pop finds the key's lifetime there."""
+        """The result of the latest `get_before_write`. A pop takes the key's TTL from it."""
         self._options = options
         self._ends_ms = database.clock.monotonic_ms() + options.timeout_ms if options.timeout_ms else 0.0
 
-    # For front ends.
+    # Methods for front ends.
 
     def run(self, operation: Operation[T], reply: Callable[[T | Failure], None]) -> None:
         """Start an operation. `reply` is called once, possibly before this returns."""
         steps.run(self.outcome(operation), reply)
 
     async def outcome(self, operation: Operation[T]) -> T | Failure:
-        """The result of an operation, or its failure. In a transaction, a failed operation changes nothing."""
+        """Await an operation, and return its result or failure. In a transaction, a failed operation is rolled back."""
         try:
             if self.workspace is None:
                 return await operation
@@ -116,13 +115,13 @@ class Session:
         return failure
 
     def hold(self, size: int) -> None:
-        """Count `size` more bytes (or fewer, if negative) as the client's, until the command ends."""
+        """Charge `size` more bytes to the client, or fewer if it is negative, until the command ends."""
 
     def reserve(self, size: int) -> None:
-        """Like `hold`, before the memory is taken. Raises `Failed` if there is no room. Tables use it."""
+        """Charge memory like `hold`, but before it is allocated. Raises `Failed` if there is no room."""
 
     def renew_rights(self) -> None:
-        """Update `account`. Long operations call this between their steps."""
+        """Reload the user's rights into `account`. Long operations call this between their steps."""
 
     @property
     def connected(self) -> bool:
@@ -130,7 +129,7 @@ class Session:
         return True
 
     def fork(self, workspace: Workspace | None = None) -> Self:
-        """A session of the same client with an outcome of its own, optionally inside a transaction."""
+        """Copy this session for a step with a separate outcome, optionally inside a transaction's `workspace`."""
         session = object.__new__(type(self))  # `copy.copy` takes ten times as long.
         session.__dict__.update(self.__dict__)
         session.has_written, session.progress = False, ""
@@ -138,10 +137,10 @@ class Session:
             session.store = session.workspace = workspace
         return session
 
-    # For operations.
+    # Methods for operations.
 
     def now_ms(self) -> int:
-        """Unix time. It stands still inside a transaction."""
+        """Return the Unix time in milliseconds. It stands still inside a transaction."""
         return (self.workspace or self.database.clock).wall_ms()
 
     def is_register(self, key: Key) -> bool:
@@ -149,9 +148,9 @@ class Session:
         return self.store.bucket_properties(key[0]).serialised
 
     def coordinates_edits(self, key: Key) -> bool:
-        """True if the key's coordinator can do in one step what otherwise takes a read and a write.
+        """True if the key's coordinator can do a read-modify-write in one step.
 
-        A `conflicts=none` bucket has transactions instead.
+        That applies to always-writable buckets. A `conflicts=none` bucket uses a transaction instead.
         """
         return self.workspace is None and not self.is_register(key)
 
@@ -165,7 +164,8 @@ class Session:
         require(self.account, Need.READ, key[0])
         request = GetRequest(*key, r or self._options.r, self.left_ms())
         answer: GetResult | Failure
-        if self.workspace is not None:  # A wait would pass through every coroutine of the transaction, twice.
+        # The workspace answers immediately, and a needless `await` is slow in deep coroutines.
+        if self.workspace is not None:
             answer = self.workspace.apply(request)
         else:
             answer = await steps.Wait(partial(self.store.get, request))
@@ -207,14 +207,15 @@ class Session:
         if type(answer) is Failure:
             answer = await self._when_selected(send, request, answer)
             if type(answer) is Failure and answer.kind == "caller" and answer.message == NO_MARKS:
-                answer = HAS_REGISTERS  # The command chose this write, not its client.
+                # The command chose this form of write before the bucket changed, so the client is not at fault.
+                answer = HAS_REGISTERS
         self.hold(-size)
         result = _checked(answer)
         self.has_written = self.has_written or _may_have_changed(request, result)
         return result
 
     def _take(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None:
-        """The store's `put`, for a pop or GETDEL."""
+        """Send the put of a pop or GETDEL, which the store abandons if the client gives up."""
         if not self.is_register((request.bucket, request.key)):
             request, reply = self.store.transactions().attend(request, reply, self.has_left)
         self.store.put(request, reply)
@@ -233,7 +234,7 @@ class Session:
     async def _when_selected(
         self, ask: Callable[[R, Callable[[T | Failure], None]], None], request: R, answer: T | Failure
     ) -> T | Failure:
-        """Repeat a write while its coordinator refuses it because a pass over the collection is not finished."""
+        """Retry a write for as long as its coordinator is still preparing the collection for it."""
         clock = self.database.clock
         ends_ms = self._ends_ms or clock.monotonic_ms() + (0 if request.timeout_ms else REQUEST_TIMEOUT_MAX_MS)
         while isinstance(answer, Failure) and answer.message == BEING_SELECTED:
@@ -244,7 +245,7 @@ class Session:
         return answer
 
     async def keys(self, request: KeysRequest) -> KeysPage:
-        """A page of keys. For `ALL_BUCKETS`, the caller must drop those that the user may not read."""
+        """List a page of keys. For `ALL_BUCKETS`, the caller must drop those that the user may not read."""
         if request.bucket != ALL_BUCKETS:
             require(self.account, Need.READ, request.bucket)
         request = replace(request, timeout_ms=self.left_ms())
@@ -252,9 +253,9 @@ class Session:
         return _checked(answer)
 
     async def pause(self, delay_ms: float = 0) -> None:
-        """Let other requests run. A transaction's copies stay as they are.
+        """Let other requests run, for at least `delay_ms`. A transaction's copies do not change during the pause.
 
-        A command of a script cannot wait. It raises `CallerError` here if the script has used up its time.
+        A command that Lua is waiting for cannot pause. It raises `CallerError` here if the script has used up its time.
         """
         if self.in_script:
             if self.script_is_late():
@@ -271,7 +272,7 @@ class Session:
         await steps.Wait(start)
 
     def left_ms(self) -> int:
-        """Of the time limit that the client has set; 0: it has set none."""
+        """Return the milliseconds left of the client's time limit, or 0 if it has set none."""
         return max(1, ceil(self._ends_ms - self.database.clock.monotonic_ms() - 1e-6)) if self._ends_ms else 0
 
 
@@ -280,7 +281,7 @@ def _never() -> bool:
 
 
 def size_of(found: GetResult) -> int:
-    """The approximate memory of what was read."""
+    """Estimate the memory that the result of a get takes."""
     size = 0
     for sibling in found.siblings:
         size += len(sibling.value)
@@ -301,13 +302,13 @@ def _size_of_request(request: PutRequest) -> int:
 
 
 def _checked(result: T | Failure) -> T:
-    if type(result) is Failure:  # `isinstance` is slow when the answer is no.
+    if type(result) is Failure:  # This is faster than `isinstance` when the result is not a failure.
         raise Failed(result)
     return result  # type: ignore[return-value]
 
 
 def _may_have_changed(request: PutRequest, result: PutResult) -> bool:
-    """False if the put's condition failed, or if it only removes elements that were absent."""
+    """False if the put's condition failed, or if it only removed members that were absent."""
     if not result.done:
         return False
     for change in request.changes:

@@ -1,4 +1,4 @@
-"""Work on long lists, a slice in each turn of the event loop."""
+"""Processes long lists one slice at a time, and lets other requests run between the slices."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ T = TypeVar("T")
 U = TypeVar("U")
 
 ITEMS_PER_TURN: Final = 4_096
-"""For work of about a microsecond on each."""
+"""The size of a slice, for work that takes about a microsecond per item."""
 
 
 async def stepped(session: Session, work: Divided[T]) -> T:
-    """The result of `work`, with a pause after each step."""
+    """Run `work` to its end, with a pause after each step."""
     while True:
         try:
             next(work)
@@ -31,7 +31,8 @@ async def stepped(session: Session, work: Divided[T]) -> T:
 async def converted(
     session: Session, items: list[T], convert: Callable[[list[T]], U], step: int = ITEMS_PER_TURN
 ) -> list[U]:
-    """`convert` of each slice. A long list is emptied on the way, because freeing its items takes time too."""
+    """Apply `convert` to each slice, and return the results. A long list is emptied as it goes, since freeing items is
+    slow too."""
     if len(items) <= step:
         return [convert(items)]
     parts = []
@@ -44,7 +45,7 @@ async def converted(
 
 
 async def mapped(session: Session, items: list[T], convert: Callable[[list[T]], Iterable[U]]) -> list[U]:
-    """As `converted`, with the results of all slices in one list."""
+    """Apply `convert` to each slice like `converted`, and concatenate the results."""
     if len(items) <= ITEMS_PER_TURN:
         return list(convert(items))
     found: list[U] = []
@@ -53,7 +54,7 @@ async def mapped(session: Session, items: list[T], convert: Callable[[list[T]], 
 
 
 async def collected(session: Session, items: Iterator[T], step: int = ITEMS_PER_TURN) -> list[T]:
-    """`list(items)`"""
+    """Build a list from `items`, with a pause after each `step` items."""
     found = part = list(islice(items, step))
     while len(part) == step:
         await session.pause()
@@ -63,6 +64,6 @@ async def collected(session: Session, items: Iterator[T], step: int = ITEMS_PER_
 
 
 async def in_order(session: Session, items: list[Any]) -> list[Any]:
-    """`sorted(items)`. A long list is emptied."""
+    """Sort `items` in steps. A long list is emptied."""
     runs = await converted(session, items, sorted)
     return runs[0] if len(runs) == 1 else await collected(session, heapq.merge(*runs))

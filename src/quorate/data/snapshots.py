@@ -1,5 +1,4 @@
-"""Reads the values in a snapshot (`node.transactions.snapshots`), in the forms that `KV.GET` and `KV.GETPART` give
-them."""
+"""Reads the values in a bucket's snapshot, in the forms that KV.GET and KV.GETPART return."""
 
 from __future__ import annotations
 
@@ -25,11 +24,11 @@ from quorate.node.transactions.snapshots import Entry, Place, Snapshot
 T = TypeVar("T")
 
 Row = tuple[bytes, list[Sibling]]
-"""A key and its values. It has none if it must be read in parts."""
+"""A key and its values. The list is empty for a collection that must be read in parts."""
 
 
 async def rows(session: Session, snapshot: Snapshot, bucket: bytes, start: Place) -> tuple[list[Row], Place | None]:
-    """The next keys, perhaps none, and where to go on. None: these were the last."""
+    """Return the next rows, possibly none, and the position at which to continue, or None at the end."""
     entries, reached = _checked(await snapshot.entries(start))
     found: list[Row] = []
     size_bytes = 0
@@ -51,7 +50,7 @@ async def part(session: Session, snapshot: Snapshot, key: Key, cursor: bytes) ->
         begin = members.index(cursor)
         return members.slice(begin, min(len(members), begin + members.chunk_members()))
 
-    await paged_reads.look(session, key, entry.found, ahead)  # It fetches many pages with one request.
+    await paged_reads.look(session, key, entry.found, ahead)  # Prefetch many pages with one request.
     return await typed_parts.get(session, key, cursor)
 
 
@@ -68,7 +67,7 @@ async def _values(session: Session, snapshot: Snapshot, bucket: bytes, entry: En
 
 
 class _OneKey:
-    """The part of a `KeyStore` that the readers of one collection use."""
+    """A minimal `KeyStore` that serves one collection from a snapshot."""
 
     def __init__(self, snapshot: Snapshot, entry: Entry) -> None:
         self._snapshot = snapshot

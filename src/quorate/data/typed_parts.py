@@ -1,14 +1,12 @@
-"""A collection that is too large for one typed value (`typed_values`), as a series of them: for export and import.
+"""Exports and imports a collection that is too large for one typed value, as a series of parts.
 
-Each part has the form of a typed value, with some of the members. The first part replaces what the key holds, and the
-others add to it. As in a scan, a member that exists from the first part to the last is in exactly one.
+Each part is a typed value with some of the members. The first part replaces the key, and later parts add to it. As in a
+scan, a member that exists throughout the export is in exactly one part.
 
-A later part names the collection that it continues, by the time of its first part. The key's coordinator checks that in
-the write itself (`only_if_continued`), and the key keeps its lifetime. So a part cannot bring back some of a collection
-that has been deleted or has expired, or join a new one. Clients may remove members: workers may already be popping.
+A later part identifies its collection by the time of the first part, and the coordinator checks that in the write. So a
+part cannot revive a deleted or expired collection, or join a new one. Clients may already pop members during an import.
 
-In an always-writable bucket, another node can coordinate a delete at the same moment, which would leave only the part.
-So the check is repeated after the write.
+In an always-writable bucket, another node can coordinate a concurrent delete, so the check is repeated after the write.
 """
 
 from __future__ import annotations
@@ -41,18 +39,18 @@ from quorate.node.retries.operations import FOREIGN_CONTEXT, FORGOTTEN
 _PART_MEMBERS: Final = 4_096
 _PART_BYTES: Final = MIB
 _STEP: Final = 4
-"""Members that are read at once. Each may have megabytes."""
+"""How many members are read at a time. Each may have megabytes."""
 
 
 class Part(NamedTuple):
     value: Sibling
     members: int
     cursor: bytes
-    """Where the next part begins; empty: this is the last."""
+    """The cursor of the next part. Empty for the last part."""
 
 
 async def get(session: Session, key: Key, cursor: bytes) -> Part | None:
-    """The part at `cursor`, which is empty for the first. None: nothing is left."""
+    """Read the part at `cursor`, which is empty for the first. Returns None if nothing is left."""
     found = await session.get(key)
     if found.siblings:
         raise Failed(WRONG_TYPE)
@@ -82,7 +80,8 @@ def _part(members: Members, cursor: bytes, end: int = -1) -> tuple[Elements, byt
 
 
 def _stream_part(members: Members, cursor: bytes) -> tuple[Elements, bytes]:
-    """Each part has the head. The groups come last, in one part, because their elements refer to each other."""
+    """Read a part of a stream. Every part includes the head. All groups go into the last part, because their data is
+    linked."""
     first, after = ENTRIES
     if cursor >= after:
         return members.between(STREAM, first) + members.between(after, STREAM + b"\xff"), b""
@@ -91,10 +90,11 @@ def _stream_part(members: Members, cursor: bytes) -> tuple[Elements, bytes]:
 
 
 async def put(session: Session, request: PutRequest, members_before: int, is_retry: bool = False) -> bool:
-    """Add the members of a later part. Returns False if the coordinator could not check what the part continues.
+    """Add the members of a later part. Returns False if the coordinator could not check which collection it continues.
 
-    `members_before`: in all earlier parts. `request.context`: that of the first part; None: of what the key holds now.
-    A retry writes nothing if an earlier attempt was applied, because clients may have changed those members since.
+    `members_before` counts the members of all earlier parts. `request.context` is the context of the first part, or
+    None to continue whatever the key holds. A retry writes nothing if an earlier attempt was applied, because clients
+    may have changed those members since.
     """
     if not is_typed(request.content_type):
         raise CallerError("a part needs the content type of a hash, list, set, sorted set or stream")
@@ -108,7 +108,8 @@ async def put(session: Session, request: PutRequest, members_before: int, is_ret
     kind = whole.changes[0].name
     found, has_enough = await _read(session, key, kind, members_before if is_retry else min(1, members_before))
     if not found.found and not members_before and request.context is None:
-        await session.put(replace(whole, changes=whole.changes[1:]))  # Only this part gives the key a lifetime.
+        # This is the first part, which alone sets the TTL.
+        await session.put(replace(whole, changes=whole.changes[1:]))
         return True
     condition = only_if_continued(kind, _time_of_first(session, request.context or found.context, found))
     if not (is_retry and await _was_added(session, whole, changes)):
@@ -121,14 +122,14 @@ async def put(session: Session, request: PutRequest, members_before: int, is_ret
 
 
 def _time_of_first(session: Session, first: Context, found: GetResult) -> int:
-    """Raises `CallerError` if `first` is of another key, or the bucket was deleted or loaded since."""
+    """Return the time of the first part. Raises `CallerError` if `first` belongs to another key or bucket epoch."""
     if first.key_hash != found.context.key_hash and session.workspace is None:
         raise CallerError(NOT_CONTINUED if is_same_key(first.key_hash, found.context.key_hash) else FOREIGN_CONTEXT)
     return first.time
 
 
 async def _write(session: Session, whole: PutRequest, changes: tuple[Change, ...], is_retry: bool) -> bool:
-    """True if the coordinator has checked the condition, which is the first of `changes`."""
+    """Write `changes`, and return True if the coordinator has checked the condition in the first of them."""
     try:
         return (await session.put(replace(whole, changes=changes))).outcomes[0] == CONTINUED
     except Failed as error:
@@ -138,12 +139,12 @@ async def _write(session: Session, whole: PutRequest, changes: tuple[Change, ...
 
 
 async def _read(session: Session, key: Key, kind: bytes, members_before: int) -> tuple[GetResult, bool]:
-    """What the key holds, and whether it has enough members for a part to continue it."""
+    """Read the key, and return it with whether it has at least `members_before` members."""
 
     async def judged(found: GetResult) -> tuple[GetResult, bool]:
         collections.check_type(found, kind)
         size = await paged_reads.look(session, key, found, len)
-        # Each part of a stream counts its head, beside at least one entry.
+        # Each part of a stream counts the head again, so the count may be up to twice too high.
         return found, (2 * size if kind == STREAM else size) >= members_before
 
     result = await judged(await session.get_before_write(key))
@@ -154,7 +155,7 @@ async def _read(session: Session, key: Key, kind: bytes, members_before: int) ->
 
 
 async def _was_added(session: Session, whole: PutRequest, changes: list[Change]) -> bool:
-    """A part is one write, so the key has had all its members or none. Raises `Failed` if it has only some."""
+    """True if an earlier attempt has added this part's members. Raises `Failed` if too few are present to be sure."""
     key, kind = (whole.bucket, whole.key), whole.changes[0].name
     members = await slices.collected(session, (one.name[1:] for one in changes if one.name != HEAD))
     present = sum(map(bool, await collections.named(session, key, kind, members, before_write=True)))

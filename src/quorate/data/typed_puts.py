@@ -1,19 +1,13 @@
-"""Puts of a whole collection (`typed_values`), and their marked retries.
+"""Puts a whole collection from a typed value, and makes retries of such puts safe.
 
-Elements store no operation id, so a record cannot show that an earlier attempt was applied. Applying the put again
-would undo every write since. So a retry reads the key first, and is applied only if it can undo nothing:
+Collections store no operation id, so a record cannot show that an earlier attempt was applied, and applying it again
+would undo every write since. So a retry reads the key first, and is applied only in two cases:
+- The key's latest write is older than the first attempt, by more than the clock skew.
+- The key holds exactly this value, with the expiry that an attempt would have given it.
 
-- The key's latest write is older than the first attempt, by more than clocks may differ.
-- The key holds exactly this value, with the lifetime that an attempt would have given it.
-
-An import adds the later parts of a collection to its first (`typed_parts`). So the retry of a large value is done, and
-writes nothing, if the key has grown from that value. Otherwise the outcome is unknown.
-
-Rejected: the same for small values. A program that resets a set to the same few members, and adds to it, would be told
-that a lost reset was done.
-
-Rejected: applying every young retry in an always-writable bucket, as concurrent with the writes since. An import that
-is resumed within seconds looks the same.
+The retry of a large value also succeeds, without a write, if the key has grown from that value, as it does during an
+import. Small values are excluded, because a program may reset a set to the same few members repeatedly. In all other
+cases the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -39,20 +33,20 @@ from quorate.node.crdt.changes import IF_UNCHANGED
 from quorate.node.retries.operations import AGE_ASSUMED, FORGOTTEN, age_of
 
 _EXPIRY_SLACK_MS: Final = 5_000
-"""A ttl is rounded to seconds, and counts from the arrival of its attempt."""
+"""Tolerance for comparing expiries. A TTL is rounded to seconds, and counts from the arrival of its attempt."""
 _AGE_STEP_MS: Final = 100
-"""Clients state the age of a retry in such steps."""
+"""Clients round the age of a retry to a multiple of this."""
 _LOOKUPS_PER_TURN: Final = 256
 _LARGE_MEMBERS: Final = 100
 _LARGE_BYTES: Final = 64 * KIB
-"""The first part of an exported collection exceeds one of these two."""
+"""A value counts as large above either limit. The first part of an exported collection always is."""
 _CUT_OFF: Final = "an earlier attempt may have been done, and another region cannot be reached; retry later"
 _RACED: Final = "an earlier attempt may have been done, and the key has just changed; retry later"
 
 
 async def put(session: Session, request: PutRequest) -> PutResult:
     """Replace all that the key holds by the typed value in `request`."""
-    # A node that does not serve cannot tell, and refuses the put as unavailable.
+    # A node that is not serving does not know the bucket's kind, and will refuse the put as unavailable.
     is_register = session.is_register((request.bucket, request.key)) or not session.store.serves
     write = await _as_changes(session, request, session.now_ms(), is_register)
     if not _may_undo_writes(request):
@@ -82,8 +76,9 @@ def _may_undo_writes(request: PutRequest) -> bool:
     if not (request.repeated and request.operation) or request.age_ms == FIRST_ATTEMPT:
         return False
     if request.age_ms >= AGE_ASSUMED:
-        return False  # That client marks its first attempts too.
-    return bucket_name(request.bucket) == request.bucket  # Only a load writes a staged bucket epoch.
+        return False  # Old clients mark their first attempts as retries too.
+    # Only a load writes to a staged bucket epoch, so a retry there undoes nothing.
+    return bucket_name(request.bucket) == request.bucket
 
 
 async def _read(session: Session, request: PutRequest) -> GetResult:
@@ -113,7 +108,7 @@ async def _has_grown_from(session: Session, request: PutRequest, found: GetResul
     if found.collection is None or (len(write.changes) <= _LARGE_MEMBERS and len(request.value) < _LARGE_BYTES):
         return False
     wanted = await _members(session, write)
-    wanted.pop(HEAD, None)  # Each part of a stream writes it again.
+    wanted.pop(HEAD, None)  # Each part of a stream overwrites the head.
     names, stored = list(wanted), paged_reads.members_in(session, (write.bucket, write.key), found)
     times, other_times = list[int](), list[int]()
 
@@ -132,12 +127,12 @@ async def _has_grown_from(session: Session, request: PutRequest, found: GetResul
     await paged_reads.in_parts(session, range(min(size, len(names) + 2)), min(step, _LOOKUPS_PER_TURN), compare, len)
     if not times or len(times) < len(names) or not other_times or min(other_times) <= min(times):
         return False
-    # No allowance for clocks that differ: it would take an earlier put of the same value for this one.
+    # Allow for no clock skew here, or an earlier put of the same value could be mistaken for this one.
     return (min(times) >> LOGICAL_BITS) + _AGE_STEP_MS >= session.now_ms() - age_of(request)
 
 
 def _start_of_lifetime(session: Session, request: PutRequest, found: GetResult) -> int | None:
-    """The time at which an attempt must have run to give the key its lifetime. None: no attempt gave it."""
+    """Return when an attempt must have run to give the key its current expiry, or None if none can have."""
     now_ms = session.now_ms()
     if found.collection is None:
         return now_ms
@@ -164,12 +159,12 @@ async def _holds(session: Session, found: GetResult, write: PutRequest) -> bool:
         value = await slices.stepped(session, as_sibling(collection))
         stored = await _as_changes(session, PutRequest(*key, value.value, value.content_type), 0, True)
     except CallerError:
-        return False  # It is too large for one write.
+        return False  # The stored collection is too large to have come from one write.
     return await _members(session, stored) == await _members(session, write)
 
 
 async def _members(session: Session, write: PutRequest) -> dict[bytes, object]:
-    """Name → value of the elements that `write` assigns, without its lifetime."""
+    """Return the members that `write` assigns, with their values."""
     kind, members = write.changes[0].name, dict[bytes, object]()
     await slices.converted(
         session,

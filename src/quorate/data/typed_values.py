@@ -1,9 +1,10 @@
-"""Typed values for those who read or write a key as a whole: JSON, of a media type that names the type.
+"""Converts a whole collection to and from a *typed value*: JSON whose media type names the collection's type.
 
 A hash is `{"field": "value"}`, a list `["element"]`, a set `["member"]`, and a sorted set `{"member": score}`. A
-HyperLogLog is `{"count": 3, "registers": "…"}`, with its registers compressed; the count is for people. Bytes that are
-not UTF-8 become lone surrogates ("\\udcff"), as in Python's file names, so what was exported can be imported again.
-`data.types.streams.documents` has the form of a stream.
+HyperLogLog is `{"count": 3, "registers": "…"}`, with compressed registers. `data.types.streams.documents` has the form
+of a stream.
+
+Bytes that are not UTF-8 become lone surrogates, as in Python's file names, so every export can be imported again.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ _MEMBERS_PER_STEP: Final = 2_048
 
 
 def siblings_of(result: GetResult) -> list[Sibling]:
-    """What a key holds, with a typed value as a single sibling."""
+    """Return a key's values. A collection becomes a single sibling with its typed value."""
     return result.siblings if result.collection is None else [finished(as_sibling(result.collection))]
 
 
@@ -115,8 +116,8 @@ def is_typed(content_type: str) -> bool:
 def fits(value: bytes, value_bytes_max: int) -> bool:
     """True if a typed value is within the limit for values.
 
-    JSON writes a byte that is not text in six, so each escape counts as one byte. With that, and room for a name, every
-    member that a client can write fits into one put, and every export can be imported.
+    Each JSON escape counts as one byte, and there is room for a member's name. So every member that a client can write
+    fits into one put, and every export can be imported.
     """
     try:
         return len(value.decode("unicode_escape")) <= value_bytes_max + ELEMENT_NAME_BYTES_MAX + KIB
@@ -125,14 +126,14 @@ def fits(value: bytes, value_bytes_max: int) -> bool:
 
 
 def typed_put(request: PutRequest, now_ms: int, serialised: bool) -> PutRequest:
-    """`as_typed_put` in one step."""
+    """Run `as_typed_put` without pauses."""
     return finished(as_typed_put(request, now_ms, serialised))
 
 
 def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[PutRequest]:
-    """The put that replaces all that the key holds by the typed value in `request`. Raises `CallerError`.
+    """Convert the typed value in `request` to a put that replaces the whole key. Raises `CallerError`.
 
-    `now_ms` is the time in Unix milliseconds. `serialised`: the bucket has no conflicts, and so it may have lists.
+    `serialised` is true for a `conflicts=none` bucket, which lists and streams need.
     """
     if request.condition and request.operation:
         raise CallerError("a typed value has no operation id: leave out the condition, or OP and repeated attempts")
@@ -173,7 +174,7 @@ def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[
 
 
 def _elements(kind: bytes, document: Any) -> Iterator[tuple[bytes, ElementValue]]:
-    """Name and value of each element of a typed value. Raises `CallerError`."""
+    """Yield the name and value of each member of a typed value. Raises `CallerError`."""
     if kind == HYPERLOGLOG:
         yield b"", _registers(document)
     elif kind == SET and isinstance(document, list):
@@ -190,7 +191,7 @@ def _elements(kind: bytes, document: Any) -> Iterator[tuple[bytes, ElementValue]
 
 
 def _registers(document: Any) -> bytes:
-    """Of a HyperLogLog. What is too much is not decompressed."""
+    """Decode the registers of a HyperLogLog. Decompression stops just beyond their valid size."""
     try:
         registers = zlib.decompressobj().decompress(b64decode(document["registers"], validate=True), REGISTERS + 1)
     except (TypeError, KeyError, ValueError, zlib.error):

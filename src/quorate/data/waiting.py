@@ -1,8 +1,7 @@
-"""The clients of this node that wait for a key to change, in the order of their arrival.
+"""Queues the blocked clients of this node that wait for a key to change, in order of arrival.
 
-Clients that wait for the same thing form a line. Only the first tries to take something: if it finds nothing, so would
-the others. A line has one watch (`node.consensus.watches`), so an idle line costs one read a second, whatever its
-length.
+Clients that wait for the same thing form a line. Only the first tries to pop, because if it finds nothing, so would the
+others. A line has one watch on its key, so an idle line costs one read a second, whatever its length.
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ from quorate.node.transactions.protocol import Watch
 
 POLL_MS: Final = 100
 _UNDECIDED_MS: Final = 20
-"""The pause after a wake that has shown no new version. The replica may hold a write that is not decided."""
+"""The pause after a wake-up that showed no new version. The replica may hold a write that is not decided yet."""
 _TIMER_STEP_MS: Final = 10_000
 
 
 class Timer:
-    """Calls back once, unless it is cancelled. It waits in steps, so a cancelled long wait frees its memory soon."""
+    """A cancellable timer. It waits in steps, so that a cancelled long wait frees its memory soon."""
 
     def __init__(self, scheduler: Scheduler, delay_ms: float, callback: Callable[[], None]) -> None:
         self._scheduler = scheduler
@@ -47,10 +46,11 @@ class Timer:
 
 class Waiter(Protocol):
     since_ms: int
-    """The Unix time of its arrival. 0: it takes nothing away from others, so it needs no turn among the nodes."""
+    """The Unix time at which the client began to wait. Zero for a client that only reads, and so competes with no
+    other."""
 
     def take_turn(self, line: Line) -> None:
-        """Try to take something from `line.key`, and then call one of the line's `on_…` methods."""
+        """Try to pop from `line.key`, and then call one of the line's `on_…` methods."""
 
 
 class Lines:
@@ -62,7 +62,8 @@ class Lines:
         self.open: dict[tuple[Key, Hashable], Line] = {}
 
     def join(self, waiter: Waiter, key: Key, wanted: Hashable, seen: Context) -> Line:
-        """`wanted` is equal for waiters that the same change satisfies. `seen`: a version that had nothing for it."""
+        """Add `waiter` to the line of those that want the same from `key`. `seen` is a version that had nothing for
+        it."""
         line = self.open.get((key, wanted))
         if line is None:
             line = self.open[key, wanted] = Line(self, key, wanted, seen)
@@ -71,7 +72,8 @@ class Lines:
 
 
 class Line:
-    """It exists while it has waiters, or one of them has its turn."""
+    """The clients that wait for the same thing from one key. A line closes when it is empty and no attempt is
+    running."""
 
     def __init__(self, lines: Lines, key: Key, wanted: Hashable, seen: Context) -> None:
         self.key = key
@@ -83,13 +85,14 @@ class Line:
         self._timer: Timer | None = None
         self._in_turn = False
         self._woken = False
-        """The watch has begun this turn, and not the timer."""
+        """True if the watch started the current attempt, and False if the timer did."""
 
     def add(self, waiter: Waiter) -> None:
         first = next(iter(self._waiters), None)
         last = next(reversed(self._waiters), None)
         self._waiters[waiter] = None
-        if last is not None and waiter.since_ms < last.since_ms:  # Its first attempt took longer.
+        # This client arrived earlier, but its first attempt took longer.
+        if last is not None and waiter.since_ms < last.since_ms:
             self._waiters = dict.fromkeys(sorted(self._waiters, key=lambda one: one.since_ms))
         if next(iter(self._waiters)) is not first and not self._in_turn:
             self._wait()
@@ -101,7 +104,7 @@ class Line:
             self._wait()
 
     def on_nothing(self, seen: Context) -> None:
-        """This version of the key has nothing for the waiter."""
+        """Report that the attempt has found nothing in the version `seen`."""
         is_undecided = self._woken and seen.clock == self._seen.clock
         self._seen, self._in_turn = seen, False
         if is_undecided and self._waiters:
@@ -110,12 +113,12 @@ class Line:
             self._wait()
 
     def on_left(self) -> None:
-        """The waiter has left the line. There may be something for the next."""
+        """Report that the client has left the line. There may be something for the next one."""
         self._in_turn = False
         self._wait()
 
     def on_failed(self) -> None:
-        """The key could not be read or written."""
+        """Report that the attempt could not read or write the key."""
         self._in_turn = False
         if self._waiters:
             self._set_timer(POLL_MS)
@@ -129,7 +132,7 @@ class Line:
         if self._watch is None:
             self._watch = self._lines.store.transactions().watch(self.key, lambda: self._begin_turn(woken=True))
         self._watch.wait(self._seen, next(iter(self._waiters)).since_ms)
-        if self._timer is None:  # A running timer stays, or clients with short timeouts would put it off for ever.
+        if self._timer is None:  # Keep a running timer, or clients with short timeouts would postpone it for ever.
             self._set_timer(WATCH_RENEWAL_MS)
 
     def _begin_turn(self, woken: bool = False) -> None:

@@ -1,11 +1,12 @@
-"""EXEC in `conflicts=none` buckets: all commands on their keys run as one transaction (`data.transactions`).
+"""Runs EXEC. All queued commands on keys of `conflicts=none` buckets form one transaction (`data.transactions`).
 
-Some commands cannot take part: those that name a key of an always-writable bucket, KV commands, and commands on all
-keys. They run afterwards, as `commands.transactions` describes. Those that a command of the transaction depends on run
-first instead. If a command would have to run in the middle, the batch is refused. But a batch that names no key of a
-`conflicts=none` bucket is not refused for that: its scripts then run in order, each as a transaction of its own.
+Three kinds of commands cannot join it: those that name a key of an always-writable bucket, KV commands, and commands on
+all keys. They run after the transaction, or before it if it depends on them. If one would have to run in the middle,
+EXEC is refused. The exception is a batch that names no `conflicts=none` key: its scripts then run in order, each as a
+separate transaction.
 
-The replies of a transaction come out of `RespConnection.prepared`, with an EXEC in the place of each command.
+To interleave the replies, the connection replays the batch with an EXEC in place of each command of the transaction.
+That EXEC takes its reply from `RespConnection.prepared`.
 """
 
 from __future__ import annotations
@@ -53,11 +54,11 @@ class _Use(NamedTuple):
 
     name: str
     keys: list[Key] | None
-    """None: all of them."""
+    """The keys that the command names, or None if it uses all keys."""
     writes: bool
     takes_part: bool
     blocks: bool = False
-    """It would wait if it ran outside the transaction."""
+    """True for a blocking command. It must run in a transaction, where it does not wait."""
 
 
 class _Plan(NamedTuple):
@@ -65,7 +66,7 @@ class _Plan(NamedTuple):
     first: int
     """How many commands run before the transaction."""
     again: list[list[bytes]]
-    """What the connection runs next, unless the transaction begins immediately."""
+    """The commands that the connection replays next. Empty if the transaction starts immediately."""
     again_bytes: int
 
 
@@ -74,7 +75,7 @@ class _Uses:
 
     def __init__(self) -> None:
         self._written: dict[Key | None, bool] = {}
-        """None stands for all keys."""
+        """Whether each key is written. The key None stands for all keys."""
         self._writes = False
 
     def add(self, use: _Use) -> None:
@@ -90,7 +91,7 @@ class _Uses:
 
 
 class _Transaction:
-    """Commands of a batch that run as one, by their places in it, and the keys that they name."""
+    """The positions in the batch of the commands that form the transaction, and the keys that they name."""
 
     __slots__ = ("keys", "places")
 
@@ -134,7 +135,8 @@ def _held_bytes(commands: list[list[bytes]]) -> Divided[int]:
 def _plan(
     connection: RespConnection, commands: list[list[bytes]], watched: Mapping[Key, Context]
 ) -> Divided[_Plan | None]:
-    """None: a bucket that they name is changing to `conflicts=none`. Raises `CallerError`."""
+    """Decide which commands form the transaction. Returns None while a bucket that they name is changing to
+    `conflicts=none`. Raises `CallerError`."""
     uses = yield from _uses_of(connection, commands)
     if uses is None:
         return None
@@ -150,7 +152,8 @@ def _plan(
 
 
 def _uses_of(connection: RespConnection, commands: list[list[bytes]]) -> Divided[dict[int, _Use] | None]:
-    """By the places of the commands. None: a bucket that they name is changing to `conflicts=none`."""
+    """Return how each command uses keys, by its position. Returns None while a bucket is changing to
+    `conflicts=none`."""
     table, properties = connection.server.commands_for(connection), connection.store.bucket_properties
     uses: dict[int, _Use] = {}
     shared: dict[tuple[object, ...], _Use] = {}
@@ -169,7 +172,7 @@ def _uses_of(connection: RespConnection, commands: list[list[bytes]]) -> Divided
                 if properties(bucket).serialised:
                     transactional.add(bucket)
         if use := _use_of(command, keys, transactional):
-            # Equal ones are shared, because freeing and collecting so many objects would take a long step.
+            # Equal uses share one object, because freeing many thousands would stall the event loop.
             uses[place] = shared.setdefault((use.name, *(keys or ())), use)
     # Other nodes may already have transactions in such a bucket (`require_lasting_kind`).
     is_changing = len(commands) > 1 and any(properties(bucket, True).serialised for bucket in known - transactional)
@@ -193,7 +196,7 @@ def _start(
 
 
 def _keys_of(connection: RespConnection, command: Command, arguments: list[bytes]) -> list[Key] | None:
-    """None: a name is invalid, so the command fails by itself."""
+    """Return the command's keys, or None if a name is invalid. Such a command fails when it runs."""
     try:
         return [split_name(name) for name in command.present_names(connection, arguments)] if command.first_key else []
     except CallerError:
@@ -215,7 +218,7 @@ def _use_of(command: Command, keys: list[Key] | None, transactional: set[bytes])
 
 
 def _transaction_of(uses: dict[int, _Use], watching: bool) -> Divided[_Transaction | None]:
-    """None: the commands need no transaction."""
+    """Select the commands of the transaction. Returns None if no transaction is needed."""
     found, blocks = _Transaction(), False
     for count, (place, use) in enumerate(uses.items()):
         if _ends_turn(count):
@@ -224,7 +227,7 @@ def _transaction_of(uses: dict[int, _Use], watching: bool) -> Divided[_Transacti
             blocks = blocks or use.blocks
             found.keys.update(dict.fromkeys(use.keys or ()))
             found.places.append(place)
-    # One command is atomic by itself. If it is too large for that, it has to keep working.
+    # A single command is already atomic, unless it has too many keys.
     is_large = limits.ATOMIC_COMMAND_KEYS_MAX < len(found.keys) <= limits.ISOLATED_KEYS_MAX
     return found if watching or blocks or len(found.places) > (0 if is_large else 1) else None
 
@@ -252,7 +255,7 @@ def _runs_first(
 
 
 class _Batch:
-    """The commands from the place `first` on, some or all of which form a transaction."""
+    """Runs the commands from position `first` on, some or all of which form a transaction."""
 
     def __init__(
         self,
@@ -267,9 +270,9 @@ class _Batch:
         self._transaction = transaction
         self._watched = watched
         self._header = header
-        """Empty: it was sent already."""
+        """The array header of EXEC's reply. Empty if it has been sent already."""
         self._bodies: dict[int, bytes] = {}
-        """The replies that are known, by the places of their commands."""
+        """The replies so far, by the position of their command."""
         self._bodies_bytes = 0
 
     def start(self, connection: RespConnection) -> None:
@@ -288,7 +291,8 @@ class _Batch:
         return await slices.stepped(call, self._replying(call.connection, places))
 
     def _replying(self, connection: RespConnection, places: range) -> Divided[bytes]:
-        """The replies, if all are known. Otherwise the connection runs the other commands between them."""
+        """Return the whole reply if all commands were in the transaction. Otherwise have the connection run the
+        others."""
         is_complete = len(self._bodies) == len(places)
         known: list[bytes] = []
         again: list[list[bytes]] = []
@@ -301,7 +305,7 @@ class _Batch:
                 again += [instead if place in self._bodies else self._commands[place] for place in some]
             bodies = [self._bodies.pop(place) for place in some if place in self._bodies]
             known += [b"".join(bodies)] if is_complete else bodies
-            # The commands are freed here, a few in each step.
+            # Free the commands a slice at a time.
             self._commands[some.start : some.stop] = [instead] * len(some)
         if is_complete:
             return b"".join([self._header, *known])
@@ -311,7 +315,7 @@ class _Batch:
         return self._header
 
     async def _run_transaction(self, call: Call) -> Failure | None:
-        """If it fails, each of its commands replies with that failure."""
+        """Run the transaction. If it fails, each of its commands gets that failure as its reply."""
         places, table, clock = self._transaction.places, call.connection.server.commands, call.database.clock
 
         async def body(inside: Call) -> None:

@@ -1,15 +1,14 @@
-"""Runs a blocking command: it tries once, and then waits in the lines of its keys (`data.waiting`).
+"""Runs a blocking command: it tries once, and then waits in a line for each of its keys (`data.waiting`).
 
 As in Redis, the connection runs no other command until the reply, and the command does not wait in a transaction or
 script. It needs a `conflicts=none` bucket, where each element goes to one client.
 
-A client that has closed its connection takes nothing, and neither does a user who has lost the right. Both are checked
-before an element is removed, and again just before the reply is written. In the second case the element is put back.
-TCP does not distinguish a half close from a close, so a half close also ends the command, with a null reply. As in
-Redis, the commands behind one that had to wait are then dropped. Once a reply is written to the socket it counts as
-delivered: the protocol has no acknowledgements.
+A client that has disconnected or lost its rights must not consume an element. That is checked before the pop, and again
+just before the reply is written. If the second check fails, the element is requeued. TCP cannot tell a half close from
+a close, so a half close also ends the command, with a null reply. A reply counts as delivered once it is written to the
+socket.
 
-`pops` learns the outcome of a write that got no answer, and puts elements back.
+`pops` resolves writes with an unknown outcome, and requeues elements.
 """
 
 from __future__ import annotations
@@ -42,16 +41,16 @@ _WHY: Final = "two clients could get the same element"
 _ENDED: Final = Failure("caller", "the client has left")
 _AGAIN: Final = Failure("overloaded", "the attempt has taken nothing, and is repeated", [], 10)
 _YIELD_MS: Final = 50
-"""How long a client waits for its turn at an earlier key. Older clients may take all that this key has."""
+"""How long a client waits to reach the front of an earlier key's line. Older clients may empty that key first."""
 _LINES_PER_STEP: Final = 256
-"""A client with more keys joins and leaves their lines in steps, and makes one attempt in each step."""
+"""A client with more keys than this joins and leaves their lines over several iterations of the event loop."""
 _BACKLOG: Final = replies.error(
     "ERR", "too many commands were sent behind a blocked command; the connection closes. Use another one for them"
 )
 
 
 class Taken(NamedTuple):
-    """The result of an attempt that ends the command."""
+    """The reply of a successful attempt, and how to undo it."""
 
     reply: bytes
     undo: Callable[[Session], Operation[Failure | None]] | None = None
@@ -66,21 +65,22 @@ class Request(NamedTuple):
     keys: list[Key]
     """The keys to wait for."""
     take: Callable[[Call, Sequence[Key], bool], Operation[Taken | None]]
-    """Runs in a transaction, on some of `keys`. The last argument: the client has waited. None: there is nothing."""
+    """Tries to pop from some of `keys` inside a transaction, and returns None if they are empty. Its last argument is
+    true once the client has waited."""
     timeout_ms: float | None
-    """0: for ever. None: the command does not wait."""
+    """The timeout. Zero waits for ever, and None does not wait at all."""
     wanted: Hashable
-    """Equal for commands that compete for the same elements. None: the command only reads."""
+    """Equal for commands that compete for the same elements. None if the command only reads."""
     other_keys: tuple[Key, ...] = ()
     """Further keys that `take` uses."""
     null: Callable[[bool], bytes] = replies.null_array
-    """The reply in a transaction if there is nothing."""
+    """Encodes the reply inside a transaction, if there is nothing to pop."""
     offers: Callable[[Session, Key], Operation[bool]] | None = None
-    """Set if earlier keys have priority. True if a key has something to take."""
+    """Tests whether a key has something to pop. It is set if earlier keys have priority over later ones."""
 
 
 class BlockedClient:
-    """It is in `connection.blocked` until it has its reply."""
+    """The state machine of one blocking command. It stays in `connection.blocked` until it has replied."""
 
     def __init__(self, call: Call, command: Command, arguments: list[bytes], request: Request) -> None:
         self._call = call
@@ -97,29 +97,29 @@ class BlockedClient:
         self._retry: Timer | None = None
         self._lines: list[Line] = []
         self._joining: deque[tuple[Key, Context]] = deque()
-        """The keys whose lines it has yet to join, and their versions. `_lines` is not empty meanwhile."""
+        """The keys whose lines the client has yet to join, with the versions that it has read."""
         self._leaving: dict[Key, tuple[Line, bool]] = {}
-        """The lines that it has yet to leave, and whether it has the turn there."""
+        """The lines that the client has yet to leave, each with whether the client is being served there."""
         self._step_is_due = False
         self._turns: deque[Line] = deque()
-        """The lines in which it has the turn. An attempt is for the first."""
+        """The lines that are serving this client now. The next attempt uses the first."""
         self._pop: Pop[Taken] | None = None
-        """The attempt in flight, until its elements are delivered or put back."""
+        """The attempt in flight, until its elements are delivered or requeued."""
         self._waited = False
         self._preferred: Key | None = None
-        """An earlier key that had elements during a turn. It puts off its other turns for that key, but only once."""
+        """An earlier key that had elements when a later one was served. The client waits for it, but only once."""
         self._yields_until_ms = 0.0
         self._timed_out = False
         self._failing_since_ms: float | None = None
         self._refusal = b""
-        """The reply, once it is clear that this client must take nothing."""
+        """The reply to send instead of elements, once the client has disconnected or lost its rights."""
         self._seen: dict[Key, Context] = {}
         self._reply = b""
-        """With the elements, between their removal and `hand_over`."""
+        """The reply with the popped elements, until `hand_over` delivers it."""
         connection.block(call.pending, self)
 
     def advance(self) -> None:
-        """Do what is due, unless an attempt is in flight."""
+        """Take the next step of the state machine, unless an attempt is in flight."""
         connection = self._connection
         if self._pop is not None or self._call.pending not in connection.blocked:
             return
@@ -149,7 +149,7 @@ class BlockedClient:
         self._advance_later(0)
 
     def hand_over(self) -> None:
-        """Deliver the elements, or put them back. The connection writes this reply next, or is lost."""
+        """Deliver the popped elements, or requeue them. Called when this reply is next, or the connection is lost."""
         reply, self._reply = self._reply, b""
         if not reply:
             if not self._connection.open:
@@ -168,11 +168,11 @@ class BlockedClient:
         if not self._refusal and connection.hung_up():
             self._refusal = self._null
         if not self._refusal and self._waited and connection.backlogged:
-            self._refusal = _BACKLOG  # The end of the connection could be hidden behind the unread commands.
+            self._refusal = _BACKLOG  # A disconnect could be hidden behind the unread commands.
         return not self._refusal
 
     def _may_take(self) -> bool:
-        """A node that shuts down still delivers what it has taken, but takes no more."""
+        """True if the client may pop. A node that is shutting down delivers what it has popped, but pops no more."""
         if self._may_deliver() and self._connection.closing:
             self._refusal = self._null
         return not self._refusal
@@ -211,9 +211,10 @@ class BlockedClient:
         return taken
 
     async def _first_offer_before(self, key: Key) -> Key | None:
-        """One transaction may have filled several keys, and each wakes its line on its own.
+        """Return the first key before `key` that has elements. One transaction may have filled several keys, and their
+        lines wake in any order.
 
-        These reads are outside the pop's transaction, which would otherwise store intents in their keys.
+        These reads stay outside the pop's transaction, which would otherwise store intents in their keys.
         """
         keys, offers = self._request.keys, self._request.offers
         if offers is None or key == keys[0]:
@@ -230,7 +231,7 @@ class BlockedClient:
             self._reply = result.reply
             self._call.hold(len(result.reply))
             if self._connection.open:
-                self._connection.flush_soon()  # First, so the client does not wait for the message that ends the watch.
+                self._connection.flush_soon()  # Send the reply before the message that cancels the watch.
             self._leave_lines()
             if not self._connection.open:
                 self.hand_over()
@@ -243,7 +244,7 @@ class BlockedClient:
             self._wait()
 
     def _on_failure(self, failure: Failure, has_taken: bool) -> None:
-        """A client that waits rides out a short outage, such as the loss of a replica."""
+        """Handle a failed attempt. A waiting client retries during a short outage, such as the loss of a replica."""
         now_ms = self._server.clock.monotonic_ms()
         if self._failing_since_ms is None:
             self._failing_since_ms = now_ms
@@ -260,7 +261,7 @@ class BlockedClient:
             self._advance_later(0 if self._lines else POLL_MS)
 
     def _wait(self) -> None:
-        """An attempt has found nothing."""
+        """Start or resume waiting, after an attempt has found nothing."""
         server = self._server
         self._failing_since_ms = None
         if not self._waited:
@@ -278,7 +279,7 @@ class BlockedClient:
         self._proceed()
 
     def _proceed(self) -> None:
-        """An attempt on a local key ends immediately, so those for thousands of keys would run without a pause."""
+        """Continue, in the next iteration if there are many keys. Attempts on local keys never yield."""
         if len(self._request.keys) <= _LINES_PER_STEP:
             self.advance()
         elif not self._step_is_due:
@@ -292,7 +293,8 @@ class BlockedClient:
         self.advance()
 
     def _join_some(self) -> None:
-        """A late join misses no write: the line's watch names the version that was read."""
+        """Join the next few lines. Joining late misses no write, because a watch starts from the version that was
+        read."""
         wanted = self if self._request.wanted is None else self._request.wanted
         for _ in range(min(len(self._joining), _LINES_PER_STEP)):
             key, seen = self._joining.popleft()
@@ -362,7 +364,7 @@ class BlockedClient:
 
 
 async def pause_among_keys(call: Call, place: int) -> None:
-    """For a loop in `Request.take`. A transaction's copies answer immediately, so no other request would run."""
+    """Yield to other requests every so many keys. Reads inside a transaction never wait, so they would not yield."""
     if place and not place % limits.FAN_OUT_REQUESTS_MAX:
         await call.pause()
 
@@ -377,7 +379,7 @@ def blocking(
     keys: tuple[int, int, int] = (1, -2, 1),
     count_at: int = 0,
 ) -> Command:
-    """A blocking command. `arguments`: how many it has at least and at most. `keys`: as for `call.on_keys`."""
+    """Define a blocking command. `arguments` has the minimum and maximum count, and `keys` is as for `call.on_keys`."""
 
     def checked(call: Call, given: list[bytes]) -> Request:
         if not call.store.serves:

@@ -1,7 +1,7 @@
-"""Finds the commands that a bucket refuses whatever its keys hold, before they run.
+"""Detects, before a command runs, that its bucket will refuse it whatever its keys hold.
 
-A MULTI with such a command is refused as a whole. Otherwise each attempt of a program that was written for Redis would
-apply the other commands, such as a debit without its entry in a queue.
+A MULTI with such a command is refused as a whole. Otherwise a program written for Redis would apply the other commands
+on every retry, such as a debit without its entry in a queue.
 
 The operations in `quorate.data` make the same checks when they run. A test compares the two for every command.
 """
@@ -53,7 +53,7 @@ def check_buckets(connection: RespConnection, command: Command, arguments: list[
     try:
         keys = [split_name(name) for name in command.present_names(connection, arguments)]
     except CallerError:
-        return  # As in Redis, a command with bad arguments fails by itself.
+        return  # As in Redis, a command with bad arguments is queued, and fails when it runs.
     if need := _need_of(command, arguments, keys):
         require_no_conflicts(store, need[0], *need[1])
     if _writes(command, arguments):
@@ -83,7 +83,7 @@ def _need_of(command: Command, arguments: list[bytes], keys: list[Key]) -> tuple
 
 
 def _writes(command: Command, arguments: list[bytes]) -> bool:
-    """False also if only running the command can tell."""
+    """True if the command certainly writes. False for scripts, which may or may not."""
     if command.name == "bitfield":
         return _changes_bits(arguments)
     if command.name == "getex":

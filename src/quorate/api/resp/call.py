@@ -1,4 +1,4 @@
-"""Connects commands to the data layer.
+"""Connects Redis commands to the data layer.
 
 A data command is a coroutine: it parses its arguments, awaits an operation of `quorate.data`, and returns the encoded
 reply. The same coroutine runs alone, in a transaction and in a script. Only its session differs.
@@ -32,7 +32,7 @@ class Call(Session):
         self.resp3 = connection.resp3
         self._login = connection.login
         self.on_pop: Callable[[], None] | None = None
-        """In a transaction or script: called when one of its commands takes an element."""
+        """Called when a command inside a transaction or script pops an element."""
 
     def hold(self, size: int) -> None:
         self.pending.hold(size)
@@ -52,7 +52,7 @@ class Call(Session):
 
 
 DataCommand = Callable[[Call, list[bytes]], Operation[bytes]]
-"""Gets all arguments, starting with the command's name. Their number has been checked."""
+"""Runs a command and returns its reply. It gets all arguments, starting with the name, after their count is checked."""
 
 
 def encoded(result: bytes | Failure) -> bytes:
@@ -70,7 +70,7 @@ def handler_of(run: DataCommand) -> Handler:
 def repeat_if_unprepared(
     connection: RespConnection, request: PutRequest, failure: Failure, reply: Callable[[PutResult | Failure], None]
 ) -> None:
-    """A write on the direct path has failed. If it only has to wait for a pass over its collection, a session waits."""
+    """Handle the failure of a write that has no session. Retry it if its collection is only being prepared."""
     if failure.message != BEING_SELECTED:
         reply(failure)
         return
@@ -89,7 +89,7 @@ def on_keys(
     keys: tuple[int, int, int] = (1, -1, 1),
     count_at: int = 0,
 ) -> Command:
-    """A data command. `keys`: the positions of its first and last key, and the step between keys."""
+    """Define a data command. `keys` has the positions of its first and last key, and the step between keys."""
     if count_at:
         flags = (*flags, "movablekeys")
     command = Command(
@@ -108,12 +108,12 @@ def on_key(
     flags: tuple[str, ...],
     group: str,
 ) -> Command:
-    """A data command whose first argument is its only key."""
+    """Define a data command whose first argument is its only key."""
     return on_keys(name, run, arguments_min, arguments_max, summary, flags, group, (1, 1, 1))
 
 
 async def execute(call: Call, command: Command, arguments: list[bytes]) -> bytes:
-    """The reply to a command inside a transaction or script."""
+    """Run a command inside a transaction or script, and return its reply."""
     if command.run is None:
         return replies.error("ERR", f"'{command.name}' is not allowed from scripts")
     denied = call.connection.denial(command, arguments, call.account)

@@ -1,7 +1,7 @@
-"""What the server knows about one command: how to run it, and what COMMAND tells clients about it.
+"""The definition of a command: its handler, and the facts that COMMAND reports about it.
 
-Redis Cluster clients ask for this table at first and route by it: a command whose key position they know goes straight
-to the key's coordinator. That is why the table also has our own `KV.*` commands.
+Redis Cluster clients fetch this table when they connect, and route each command by the position of its keys. That is
+why the table includes the `KV.*` commands.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 ANY_NUMBER = 1 << 30
 
 Handler = Callable[["RespConnection", list[bytes]], None]
-"""Called with all arguments, the command's name first, after their number was checked. It creates exactly one pending
-reply, or raises `CallerError`. The pending reply keeps the order, even if the answer comes later."""
+"""Runs a command. It gets the connection and all arguments, starting with the name, after their count is checked. It
+must create exactly one pending reply, or raise `CallerError`."""
 
 
 _MEMBERS: Final = {
@@ -33,17 +33,17 @@ _MEMBERS: Final = {
     "hincrby": (MEMBERS + 2, slice(2, 3)),
     "hincrbyfloat": (MEMBERS + 2, slice(2, 3)),
     "hdel": (MEMBERS + 3, slice(2, None)),
-    "zadd": (MEMBERS + 4, slice(None, 2, -2)),  # From the end, since options come first: some may count as members.
+    # Counted from the end, because options come first. Taking an option for a member is harmless.
+    "zadd": (MEMBERS + 4, slice(None, 2, -2)),
     "zincrby": (MEMBERS + 4, slice(3, None)),
     "zrem": (MEMBERS + 5, slice(2, None)),
-    # These name no members, and so never wait for each other: the sum is the same in any order. Their coordinator does
-    # them in the order in which they reach it.
+    # Increments name no members, so they never wait for each other. Their coordinator applies them in order of arrival.
     "incr": (MEMBERS + 6, slice(0)),
     "incrby": (MEMBERS + 6, slice(0)),
     "decr": (MEMBERS + 6, slice(0)),
     "decrby": (MEMBERS + 6, slice(0)),
 }
-"""The kind of commands on single members, and the arguments that name these."""
+"""For each command that changes single members: its kind in the key order, and the arguments that name the members."""
 
 
 class Command:
@@ -84,34 +84,35 @@ class Command:
         count_at: int = 0,
     ) -> None:
         self.name = name
-        """In lower case, as COMMAND shows it."""
+        """The name in lower case, as COMMAND shows it."""
         self.handler = handler
         self.run: Callable[[Any, list[bytes]], Coroutine[Any, Any, bytes]] | None = None
-        """Its `call.DataCommand`, if transactions and scripts can run it."""
+        """The command as a `call.DataCommand`. None if transactions and scripts cannot run it."""
         self.arguments_min = arguments_min
-        """The name counts as one."""
+        """The minimum number of arguments, including the name."""
         self.arguments_max = arguments_max
         self.summary = summary
         self.flags = flags
         self.first_key = first_key
-        """Position of the first key; 0: none."""
+        """The position of the first key, or 0 if there is none."""
         self.last_key = last_key
-        """Position of the last key; negative: from the end."""
+        """The position of the last key. A negative one counts from the end."""
         self.key_step = key_step
         self.group = group
         self.lists = lists or not first_key
-        """It may read every key, whatever it names."""
+        """True if the command may read keys that it does not name, so it must run alone on its connection."""
         self.on_one_key = last_key == 1 and not lists
         self.count_at = count_at
-        """Position of the number of keys, as in SINTERCARD; 0: none. They follow it; `first_key` may precede it."""
+        """The position of a `numkeys` argument, as in SINTERCARD, or 0. The keys follow it, and `first_key` may precede
+        it."""
         self.find_keys: Callable[[list[bytes]], list[bytes]] | None = None
-        """Gives the keys of a command in which they follow a keyword, as in XREAD."""
+        """Extracts the keys if they have no fixed positions, as in XREAD."""
         self.target_database: Callable[[list[bytes]], int | None] | None = None
-        """Gives the database of the last key, if the arguments name one, as in COPY."""
+        """Extracts the database of the last key if the arguments name one, as in COPY."""
         self.kind = NO_KEYS
-        """How it gets along with others on the same key (`key_order`)."""
+        """Determines which commands on the same key may run concurrently with this one."""
         self.members = slice(0)
-        """Which arguments are the members that it changes."""
+        """The arguments that name the members that the command changes."""
         if "readonly" in flags or "pubsub" in flags:
             self.kind = READS
         elif "write" in flags:
@@ -121,15 +122,15 @@ class Command:
 
     @property
     def arity(self) -> int:
-        """As Redis has it: the number of arguments, or minus the least number if it varies."""
+        """Redis's arity: the number of arguments, or the negated minimum if the number varies."""
         return self.arguments_min if self.arguments_min == self.arguments_max else -self.arguments_min
 
     def wrong_number(self) -> bytes:
-        """The error reply if there are too few arguments, or too many."""
+        """Return the error reply for a wrong number of arguments."""
         return replies.error("ERR", f"wrong number of arguments for '{self.name}' command")
 
     def handled_by(self, handler: Handler) -> Command:
-        """This command with another handler."""
+        """Return a copy of this command with another handler."""
         command = Command(
             self.name,
             handler,
@@ -150,20 +151,20 @@ class Command:
         return command
 
     def keys(self, arguments: list[bytes]) -> list[bytes]:
-        """The names of keys among `arguments`."""
+        """Return the arguments that are names of keys."""
         if self.find_keys is not None:
             return self.find_keys(arguments)
         at = self.count_at
         if at:
             count = arguments[at]
-            # Any count that the handler accepts must be understood here: users need rights to these keys.
+            # This must understand every count that the handler accepts, or a key would escape the check of rights.
             end = at + 1 + (int(count) if count.isdigit() and len(count) <= INTEGER_DIGITS_MAX else 0)
             return arguments[self.first_key : at] + arguments[at + 1 : end]
         last = self.last_key if self.last_key > 0 else len(arguments) + self.last_key
         return arguments[self.first_key : last + 1 : self.key_step]
 
     def present_names(self, connection: RespConnection, arguments: list[bytes]) -> list[bytes]:
-        """The `keys`, each by its one name. Rights, order and transactions go by these."""
+        """Return the canonical name of each key, on which rights, ordering and transactions are based."""
         given = self.keys(arguments)
         names = [connection.present_name(name) for name in given]
         database = None if self.target_database is None else self.target_database(arguments)
@@ -194,16 +195,16 @@ class CommandTable:
         self.all = commands
         self.before_login = before_login
         self.refusal = refusal
-        """Gives the error reply to an unknown command."""
+        """Returns the error reply for an unknown command."""
 
     def find(self, name: bytes) -> Command | None:
         return self.all.get(name) or self.all.get(name.upper())
 
 
 NOT_IN_TRANSACTIONS: Final = "no_multi"
-"""The flag of commands that cannot be queued."""
+"""The flag of commands that cannot be queued after MULTI."""
 BLOCKING: Final = "blocking"
-"""The flag of commands that may wait for a write. They run alone on their connection, but only use their keys."""
+"""The flag of commands that may wait for a write. They run alone on their connection, but use only their own keys."""
 READ = ("readonly", "fast")
 WRITE = ("write", "denyoom")
 ADMIN = ("admin", "loading", "stale")
@@ -219,5 +220,5 @@ def direct(
     flags: tuple[str, ...],
     group: str,
 ) -> Command:
-    """A command on one key, its first argument, whose handler calls the store without a session."""
+    """Define a command whose first argument is its only key, and whose handler calls the store without a session."""
     return Command(name, handler, arguments_min, arguments_max, summary, flags, 1, 1, 1, group)

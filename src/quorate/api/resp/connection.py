@@ -1,20 +1,12 @@
-"""One client's connection: commands in, replies out in their order, nothing without a bound.
+"""One client's connection: it reads commands, starts them, and writes their replies in order.
 
-Everything that one connection may hold is counted: commands that wait for their replies, the requests that they have in
-flight, values on their way in plus replies on their way out, and what the client has not read yet. Past any of these
-bounds it stops reading from the socket, so that TCP holds the client back; it never drops a command. It parses no
-further than the bounds allow either: the rest of what has arrived stays as bytes.
+Commands run concurrently, unless they name the same key (`pipeline`). There is no task per connection or command.
 
-While a blocking pop waits, the connection keeps reading, up to a bound, without running what it reads. Otherwise it
-would not notice that the client has closed the connection.
+A connection bounds its unanswered commands, its requests in flight, and the bytes of its values and unread replies. At
+any of these bounds it stops parsing and reading, so TCP slows the client down. It never drops a command. While a
+blocking pop waits, the connection buffers a bounded amount of input, in order to notice a disconnect.
 
-The connection has no timer. The server looks at all connections now and then (`overdue`).
-
-Commands run at the same time, unless they name the same key: `key_order` decides which have to wait. Those that wait
-have their place among the replies already.
-
-Rejected: a task that reads, awaits each command and writes. It costs several times the whole command, and one slow
-command would hold up those behind it.
+A connection has no timer. The listener calls `overdue` periodically.
 """
 
 from __future__ import annotations
@@ -56,78 +48,78 @@ if TYPE_CHECKING:
 NO_ROOM: Final = "requests of other clients take up all memory for large values; retry later"
 _ERROR_MARK: Final = 45  # "-"
 _HALF_CLOSED_MS: Final = 500.0
-"""A client that has closed its side may still read. If a reply takes longer than this, it has probably timed out."""
+"""A client that has half-closed its connection may still read. After a reply this slow, assume that it has timed
+out."""
 
 
 class Blocked(Protocol):
-    """A blocking pop."""
+    """A blocking command, as its connection sees it."""
 
     def hand_over(self) -> None:
-        """Its reply is the next to be written, or the connection is lost."""
+        """Called when this command's reply is the next to be written, or the connection is lost."""
 
     def wake(self) -> None:
-        """The blocking pops before it have ended, or the connection or its rights have changed."""
+        """Called when earlier blocking commands have ended, or the connection or its rights have changed."""
 
 
 class RespConnection:
-    """The protocol object of one client: has what `asyncio.Protocol` asks for, and is none by name, since an extension
-    class cannot inherit from one (`quorate._compiled`)."""
+    """The `asyncio.Protocol` of one client. It does not inherit from that class, because a compiled class cannot."""
 
     def __init__(self, server: RespListener, number: int, commands: dict[bytes, Command]) -> None:
         self.server = server
         self.store: Store = cast(Store, RetryingStore(self, server.store))
-        self.number = number  # Redis's client id.
+        self.number = number  # The client id that CLIENT ID shows.
         self.commands = commands
-        """What this client may call now: a few before it has authenticated, then all; see also `hold`."""
-        self.held_because = ""  # Why all other commands are refused; empty: they are not.
+        """The commands that the client may run in its current state, such as before AUTH or after SUBSCRIBE."""
+        self.held_because = ""  # Why all other commands are refused, or empty.
         self.subscriber: Subscriber | None = None
-        self.transaction: Transaction | None = None  # The commands since MULTI.
+        self.transaction: Transaction | None = None  # The commands queued since MULTI.
         self.watched: dict[Key, Context] = {}  # The versions that WATCH has read.
         self.prepared: deque[bytes | Callable[[RespConnection], None]] = deque()
-        """Replies to the commands of a transaction that has run, or what starts one (`batches`)."""
+        """The replies of a transaction that has run, or a function that starts one (`batches`)."""
         self.authenticated = False
         self.stranger = True
-        """It has not run a command that needs authentication where there is a password. It goes first when connections
+        """True until the client has run a command while authenticated. Such clients are evicted first when connections
         run out."""
         self.login: Login | None = None
         self.account = NOTHING  # The current rights of `login`.
-        self.runs_alone = False  # Later commands wait: credentials are being judged, or a command on all keys runs.
+        self.runs_alone = False  # True while later commands must wait, during a login or a command on all keys.
         self.failed_logins = 0
         self.resp3 = False
-        self.database = 0  # See `base.databases`.
+        self.database = 0  # The number chosen with SELECT.
         self._barrier: tuple[PendingReply, Callable[[], bytes]] | None = None  # See `after_earlier_commands`.
         self.client_release, self._former_names = server.presumed_release, server.first_release_names
         self.name, self.address = b"", ""
-        self.pending: deque[PendingReply] = deque()  # Of commands whose replies have not left, oldest first.
-        self.blocked: dict[PendingReply, Blocked] = {}  # Blocking pops that have no reply yet, oldest first.
+        self.pending: deque[PendingReply] = deque()  # The replies that have not been written yet, oldest first.
+        self.blocked: dict[PendingReply, Blocked] = {}  # Blocking commands without a reply, oldest first.
         self.deferred: dict[PendingReply, Callable[[None], None]] = {}  # See `when_next`.
         self.key_order = KeyOrder()
-        self.unordered = False  # The client does not want commands on the same key to wait for each other.
-        self.in_flight = 0  # Requests that the commands which are running may have in flight.
-        self.in_flight_max = limits.PIPELINE_REQUESTS_MAX  # Lower for a while after the node was overloaded.
-        self.waited_ms = 0  # How long the command that is starting had to wait for others.
-        self.moved_up_ms = 0.0  # When the latest command started that had to wait.
+        self.unordered = False  # True if the client has turned off the ordering of commands on the same key.
+        self.in_flight = 0  # How many requests to the store the running commands may have in flight.
+        self.in_flight_max = limits.PIPELINE_REQUESTS_MAX  # Reduced for a while after the node was overloaded.
+        self.waited_ms = 0  # How long the command that is starting has waited for earlier ones.
+        self.moved_up_ms = 0.0  # When a waiting command was last started.
         self.held_bytes = 0
-        self._counted_bytes = 0  # How much of that, and of what the client has not read, counts in `server.memory`.
+        self._counted_bytes = 0  # The bytes that this connection has registered in `server.memory`.
         self.flush_due = False
         self.connected_ms = self.received_ms = self._clock_ms = server.now_ms
-        self._age = FrameAge()  # Of commands that say when they were sent.
+        self._age = FrameAge()  # Estimates the age of commands that carry the client's clock.
         self._parser = RequestParser(value_bytes_max=server.value_bytes_max)
         self._transport: asyncio.Transport | None = None
         self._closing = False
-        self._input_ended = False  # The client has closed its side, or this node has aborted the connection.
+        self._input_ended = False  # The client has half-closed the connection, or this node has aborted it.
         self._timed_out = False  # See `has_timed_out`.
-        self._reading_paused = False  # No further command is parsed. The socket is paused too, unless a pop is blocked.
+        self._reading_paused = False  # Parsing is paused. So is the socket, unless a command is blocked.
         self._socket_paused = False
         self._read_ahead = bytearray()  # Bytes that have arrived while reading was paused.
         self._partial_since_ms: float | None = None
         self._partial_bytes = 0
         self._writing_paused_since_ms: float | None = None
 
-    # From the loop.
+    # Callbacks of the event loop.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # No isinstance check: uvloop's transports are no subclass of asyncio's.
+        # No isinstance check, because uvloop's transports do not inherit from asyncio's.
         self._transport = cast(asyncio.Transport, transport)
         peer = transport.get_extra_info("peername")
         self.address = f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else ""
@@ -167,8 +159,7 @@ class RespConnection:
         self._process()
 
     def eof_received(self) -> bool:
-        """The client sends no more, but may still read: it gets the replies that it has asked for. With TLS, it has
-        closed both directions."""
+        """Handle a half close: the client still gets its outstanding replies. With TLS, both directions are closed."""
         self._input_ended = True
         if self._reading_paused and not self.encrypted:
             self._adjust_socket()  # `_end_pause` closes the connection after the last command.
@@ -185,23 +176,23 @@ class RespConnection:
             self.flush_soon()
         self._go_on()
 
-    # For the commands.
+    # Methods for command handlers.
 
     def pending_reply(self) -> PendingReply:
-        """The place of the reply to the command that is being read; to be filled exactly once, now or later."""
+        """Reserve the current command's place among the replies. It must be filled exactly once, now or later."""
         pending = PendingReply(self, self.resp3)
         self.pending.append(pending)
         return pending
 
     def reply(self, body: bytes) -> None:
-        """Answer the command that is being read."""
+        """Reply to the current command."""
         pending = PendingReply(self, self.resp3)
         self.pending.append(pending)
         pending.fill(body)
 
     def after_earlier_commands(self, action: Callable[[], bytes]) -> None:
-        """Answer the command that is being read with `action()`, when all earlier commands have ended. Later commands
-        wait. For a change of state that running commands must not see."""
+        """Reply with `action()` once all earlier commands have ended, and hold back later ones until then. Use it for
+        changes of state that running commands must not see."""
         if not self.pending:
             self.reply(action())
             return
@@ -220,27 +211,27 @@ class RespConnection:
             self.flush_soon()
 
     def present_name(self, name: bytes) -> bytes:
-        """The one name of the key that this client calls `name`."""
+        """Return the canonical name of the key that this client calls `name`."""
         if self.database:
             return databases.PREFIXES[self.database] + name
         return first_release.present_name(name) if self._former_names else name
 
     def key(self, name: bytes) -> Key:
-        """The key that this client calls `name`. Raises `CallerError`."""
+        """Return the bucket and key that this client calls `name`. Raises `CallerError`."""
         return split_name(self.present_name(name))
 
     def shown(self, names: list[bytes]) -> list[bytes]:
-        """The names of listed keys, as this client has to send them."""
+        """Convert canonical names to the names that this client uses."""
         if self.database:
             return [name.removeprefix(databases.PREFIXES[self.database]) for name in names]
         return [first_release.former_name(name) for name in names] if self._former_names else names
 
     def time_left(self, limit: TimeLimit) -> int:
-        """See `deadlines.time_left`."""
+        """Return the milliseconds left of the current command's TIMEOUT, or 0 if it has none."""
         return time_left(limit, self.waited_ms, self._age, self.server.clock)
 
     def log_in(self, login: Login | None) -> None:
-        """Give this client the rights of a user, or (None) take them away."""
+        """Give this client the rights of `login`, or none if it is None."""
         self.login = login
         self.account = NOTHING if login is None else login.account
         self.set_authenticated(login is not None)
@@ -262,21 +253,21 @@ class RespConnection:
             pop.wake()
 
     def _check_subscriptions(self) -> None:
-        """Disconnect a subscriber that may not read one of its channels any more, so that it notices."""
+        """Disconnect a subscriber that has lost the right to one of its channels, so that it notices."""
         if self.subscriber is not None and not self.subscriber.may_stay(self.account):
             self.end_subscriptions()
             self.close_after_replies()
 
     def denial(self, command: Command, arguments: list[bytes], account: Account | None = None) -> bytes:
-        """The check of `start`, for code that acts before or after it: the error reply, or nothing if `account` (by
-        default the connection's) may run the command."""
+        """Return the error reply if `account` (by default the connection's) may not run the command, or else
+        nothing."""
         try:
             return check_rights(self, account or self.account, command, arguments)
         except CallerError as error:
             return replies.caller_error(error)
 
     def set_authenticated(self, authenticated: bool) -> None:
-        """Open the server to this client, or (RESET) close it again."""
+        """Apply the commands and limits of an authenticated client, or those of an unauthenticated one after RESET."""
         self.authenticated = authenticated
         if not authenticated:
             self.server.meet(self)
@@ -291,10 +282,11 @@ class RespConnection:
         self._parser.value_bytes_max = value_bytes_max
 
     def set_unordered(self, unordered: bool) -> None:
-        """Are these commands independent of each other? Then they do not wait for each other, nor for the node."""
+        """Turn the ordering of commands on the same key off or on. Unordered commands are not retried under
+        overload."""
         store = self.server.store
         self.unordered = unordered
-        self._former_names = self.server.first_release_names and not unordered  # Our clients send today's names.
+        self._former_names = self.server.first_release_names and not unordered  # Only current clients send UNORDERED.
         self.in_flight_max = limits.PIPELINE_COMMANDS_MAX if unordered else limits.PIPELINE_REQUESTS_MAX
         self.store = store if unordered else cast(Store, RetryingStore(self, store))
 
@@ -304,7 +296,7 @@ class RespConnection:
 
     @property
     def closing(self) -> bool:
-        """Does it read no more commands?"""
+        """True if the connection accepts no more commands."""
         return self._closing
 
     def hung_up(self) -> bool:
@@ -340,20 +332,20 @@ class RespConnection:
 
     @property
     def in_array(self) -> bool:
-        """Are elements of the array that EXEC replies still to come?"""
+        """True while the elements of EXEC's reply are still being produced."""
         return self._parser.repeats
 
     @property
     def pipelined(self) -> bool:
-        """Has the client sent others with the command that is being run?"""
+        """True if the client has sent other commands together with the current one."""
         return len(self.pending) > 1 or self._parser.has_more
 
     def slow_down(self) -> None:
-        """The node is overloaded: have fewer requests in flight."""
+        """Halve the number of requests in flight, because the node is overloaded."""
         self.in_flight_max = max(limits.PIPELINE_REQUESTS_MIN, self.in_flight_max // 2)
 
     def hold(self, why: str, commands: dict[bytes, Command]) -> None:
-        """Execute nothing but `commands` until `release`."""
+        """Refuse everything except `commands`, until `release` is called."""
         self.held_because = why
         self.commands = commands
 
@@ -374,26 +366,26 @@ class RespConnection:
             self.release()
 
     def run_again(self, commands: list[list[bytes]], held_bytes: int) -> None:
-        """Run commands that were queued, before any that came after them."""
+        """Replay queued commands, ahead of any input that arrived after them."""
         self._parser.put_back(commands, held_bytes)
 
     def close_after_replies(self) -> None:
-        """Read no more, and close once every command so far has been answered."""
+        """Stop reading, and close the connection once all commands so far have been answered."""
         self._closing = True
         self._pause_reading()
         if not self.pending and not self._parser.repeats:
             self._close_now()
 
     def flush_soon(self) -> None:
-        """Flush at the end of this turn of the loop."""
+        """Schedule a flush for the end of this iteration of the event loop."""
         if not self.flush_due:
             self.flush_due = True
             self.server.flush_soon(self)
 
-    # For the server.
+    # Methods for the listener.
 
     def flush(self) -> None:
-        """Write, in one piece, all replies that are complete up to the first that is not."""
+        """Write all replies up to the first unfinished one, in a single write."""
         self.flush_due = False
         if self.subscriber is not None:
             self.subscriber.send_late()
@@ -431,7 +423,7 @@ class RespConnection:
             self._go_on()
 
     def overdue(self, now_ms: float) -> bool:
-        """Has this client used up one of its time limits? (Monotonic milliseconds.)"""
+        """True if this client has exceeded one of its time limits. `now_ms` is monotonic."""
         timeouts = self.server.timeouts
         if self._counted_bytes or self._unread_bytes() > limits.CLIENT_UNCOUNTED_BYTES:
             self.count_memory()
@@ -452,14 +444,14 @@ class RespConnection:
         return now_ms - self.received_ms > patience_ms
 
     def abort(self) -> None:
-        """Close at once; what has not left is lost."""
+        """Close the connection immediately, and discard unsent replies."""
         self._input_ended = True
         if self._transport is not None:
             self._transport.abort()
 
     def give_way(self) -> None:
-        """Let go of what is held for this client: the memory is needed. A half-sent command is refused when the rest
-        of it has come, and a transaction at EXEC; replies that the client does not read cost it the connection."""
+        """Free this client's memory for others. A partly received command or an open MULTI will be refused. A client
+        with unread replies is disconnected."""
         self._parser.drop_command()
         if self.transaction is not None and self.transaction.held_bytes:
             self.transaction.refuse(NO_ROOM)
@@ -467,25 +459,25 @@ class RespConnection:
             self.drop("clients_closed_for_memory")
 
     def drop(self, event: str) -> None:
-        """Close at once, and count why."""
+        """Abort the connection, and increment the metric `event`."""
         self.server.store.count(event)
         self._closing = True
         self.end_subscriptions()
         self.abort()
 
     def waiting_bytes(self) -> int:
-        """Of replies that have not left, or that the client has not taken."""
+        """Return the size of the replies that are unsent, or that the client has not read."""
         return self.held_bytes + self._unread_bytes()
 
     def count_growth(self) -> None:
-        """A running command holds more than before."""
+        """Update the memory accounting after a running command has taken more."""
         if self.held_bytes - self._counted_bytes > limits.CLIENT_UNCOUNTED_BYTES:
             self.count_memory()
 
     def idle_ms(self) -> float:
         return self.server.now_ms - self.received_ms
 
-    # Inside.
+    # Private methods.
 
     def _process(self) -> None:
         """Run the commands that have arrived, as far as the bounds allow."""
@@ -498,7 +490,7 @@ class RespConnection:
             self.close_after_replies()
 
     def _run_commands(self) -> bool:
-        """One round of `_process`. True if another must follow: a command was dropped, or there are more bytes."""
+        """Run commands until a bound or the end of the input. Returns True if the caller must call it again."""
         pending = self.pending
         memory = self.server.memory
         next_command = self._parser.next
@@ -556,7 +548,7 @@ class RespConnection:
             run_in_order(self, command, arguments)
 
     def start(self, command: Command, arguments: list[bytes]) -> None:
-        """Run a command now, if the user has the rights to it. Every command passes through here."""
+        """Check the user's rights, and call the command's handler. Every command passes through here."""
         memory = self.server.memory
         read_before = memory.reading_bytes
         last = self.pending[-1] if self.pending else None
@@ -564,7 +556,8 @@ class RespConnection:
         is_replay = False
         if not usage.direct:
             self.read_clock()
-            is_replay = bool(self.prepared) and command.name == "exec"  # It fetches one reply of a transaction.
+            # This EXEC only fetches one reply of a transaction.
+            is_replay = bool(self.prepared) and command.name == "exec"
         started_ms = self._clock_ms
         try:
             if not self.account.everything:
@@ -603,18 +596,18 @@ class RespConnection:
         return usage
 
     def read_clock(self) -> None:
-        """Direct commands are timed by the last reading: one when a pipeline arrives, and one in each turn of the loop
-        that answers some of it."""
+        """Refresh the cached time. To save system calls, plain commands share one reading per iteration of the event
+        loop."""
         self._clock_ms = self.server.clock.monotonic_ms()
 
     def measure(self, usage: Usage, arguments: list[bytes], started_ms: float, body: bytes) -> None:
-        """A command has got its reply."""
+        """Record a finished command in the statistics and the slow log."""
         if not usage.direct:
             self.read_clock()
         duration_ms = self._clock_ms - started_ms
         usage.total_ms += duration_ms
         if duration_ms >= _HALF_CLOSED_MS:
-            self.has_timed_out(duration_ms)  # For the pops behind it.
+            self.has_timed_out(duration_ms)  # Remember the timeout for the pops that follow in the pipeline.
         if len(body) > 0 and body[0] == _ERROR_MARK:
             usage.failed += 1
         log = self.server.command_log
@@ -622,7 +615,7 @@ class RespConnection:
             log.add(usage, arguments, duration_ms, self.server.clock.wall_ms(), self.address, self.name)
 
     def _note_partial(self, commands_run: int) -> None:
-        """Start the clock of a command that has arrived in part, and stop it once the command is whole."""
+        """Start the timeout of a partly received command, or stop it once the command is complete."""
         if self.stranger and commands_run and self.authenticated:
             self.server.recognize(self)
             take_in_more(self._transport)
@@ -636,11 +629,11 @@ class RespConnection:
             self._partial_bytes = 0
 
     def _unread_bytes(self) -> int:
-        """Of replies that the client has not taken."""
+        """Return the size of the replies that wait in the transport's buffer."""
         return 0 if self._transport is None else self._transport.get_write_buffer_size()
 
     def count_memory(self) -> None:
-        """Have what this connection holds counted with all others. It gives way if there is no room for that."""
+        """Register this connection's memory with the node. If there is no room for it, the connection must free it."""
         if self._transport is None or self._closing:
             return
         size = self.held_bytes + self._parser.held_bytes + len(self._read_ahead) + self._unread_bytes()
@@ -648,14 +641,14 @@ class RespConnection:
             size += self.transaction.held_bytes
         memory = self.server.memory
         if self.held_bytes > 2 * memory.share_bytes:
-            self.slow_down()  # Values that come from other nodes are larger than most.
+            self.slow_down()  # The values are larger than expected, so read fewer at a time.
         fits = memory.hold(self, size)
         self._counted_bytes = size if fits and size > limits.CLIENT_UNCOUNTED_BYTES else 0
         if not fits:
             self.give_way()
 
     def _go_on(self) -> None:
-        """Read again, and first run what has arrived already, once half of the bound is free."""
+        """Resume parsing and reading once the connection is below half of each bound."""
         closing = self._closing and not self._parser.repeats
         if (
             closing
@@ -673,7 +666,8 @@ class RespConnection:
             self._process()
 
     def _end_pause(self, commands_run: int) -> bool:
-        """The parser has no more commands: give it the bytes that were read ahead (True), or read the socket again."""
+        """Feed the parser with the input that was buffered during a pause, and return True. If there is none, resume
+        reading."""
         if self._read_ahead:
             self._parser.feed(bytes(self._read_ahead))
             self._read_ahead = bytearray()

@@ -15,14 +15,14 @@ LATE: Final = replies.error("LATE", "not done: the command arrived after its TIM
 
 
 class Late(Exception):
-    """The client has given up the command that was to start."""
+    """The command's TIMEOUT passed before it could start."""
 
 
 def time_left(limit: TimeLimit, waited_ms: int, age: FrameAge, clock: Clock) -> int:
-    """What is left of the time limit (0: none) of a command that has waited for others for `waited_ms`.
+    """Return what is left of a command's time limit (0 means no limit) after it has waited for `waited_ms`.
 
-    If the command says when it was sent, all the time since then counts: a client that has given up a write and retried
-    it elsewhere may have written the key again since.
+    If the command carries its send time, the limit counts from then. A client that has given up on a write may have
+    written the key again through another node.
     """
     limit_ms, sent_ms, _ = limit
     if sent_ms != NOT_SAID:

@@ -1,17 +1,14 @@
-"""Keeps programs of the first release working: its Python client, and its names of keys.
+"""Compatibility with programs written for the first release.
 
-In a cluster that was upgraded from that release, `default:x` is a second name of the key `x`.
+In a cluster that was upgraded from that release, `default:x` is an alias of the key `x`.
 
-Its Python client needs rows of three elements from KV.GET. That client does not send its version. It starts each
-connection with a plain `KV.RING` or `KV.CLUSTER`, and gives each KV.GET a TIMEOUT. Later Python clients send
-`KV.CLUSTER UNORDERED`, and Redis libraries start with HELLO or CLIENT.
+That release's Python client expects three elements in each row of KV.GET, where later clients expect four. It sends no
+version, so the node recognises it by its behaviour: it opens a connection with a plain `KV.RING` or `KV.CLUSTER`, and
+gives each KV.GET a computed TIMEOUT. The second release's `quorate get --timeout-ms` does the same, but people choose
+round numbers.
 
-`quorate get --node a,b --timeout-ms N` of the second release sends the same commands, and needs four elements. Only the
-TIMEOUT differs: people choose round numbers, and the client sends nine tenths of a time that it has computed.
-
-`quorate get` of the first release needs three elements too, but it sends the same bytes as that of the next two, which
-need four. No reply suits both, so the node's setting `kv_get_elements` decides for clients that have not identified
-themselves. Today's command line asks for LIFETIMES, and works with either.
+`quorate get` of the first release cannot be told from that of later ones, so the setting `kv_get_elements` decides for
+unidentified clients.
 """
 
 from __future__ import annotations
@@ -29,16 +26,16 @@ LATER: Final = 1
 POSSIBLY_FIRST: Final = 2
 FIRST: Final = 3
 PRESUMED_FIRST: Final = 4
-"""Takes the place of `UNKNOWN` if `kv_get_elements` is 3."""
+"""Replaces `UNKNOWN` if the setting `kv_get_elements` is 3."""
 
 
 def after_handshake(client: int) -> int:
-    """What is known of a client after a plain `KV.RING` or `KV.CLUSTER`."""
+    """Update the guess of a client's release after a plain `KV.RING` or `KV.CLUSTER`."""
     return POSSIBLY_FIRST if client == UNKNOWN else client
 
 
 def after_get(client: int, limit: TimeLimit) -> int:
-    """What is known of a client after a KV.GET with this TIMEOUT."""
+    """Update the guess of a client's release after a KV.GET with this TIMEOUT."""
     limit_ms, sent_ms, _ = limit
     if client == PRESUMED_FIRST and sent_ms == NOT_SAID:
         return client
@@ -49,10 +46,10 @@ def after_get(client: int, limit: TimeLimit) -> int:
 
 
 def present_name(name: bytes) -> bytes:
-    """Today's name of the key that the first release called `name`."""
+    """Convert a key's name from the first release's form to the canonical one."""
     return canonical_name(DEFAULT_BUCKET, name[len(_DEFAULT_PREFIX) :]) if name.startswith(_DEFAULT_PREFIX) else name
 
 
 def former_name(name: bytes) -> bytes:
-    """The inverse of `present_name`."""
+    """Convert a key's canonical name to the first release's form."""
     return _DEFAULT_PREFIX + split_name(name)[1] if name.startswith(_DEFAULT_PREFIX) else name

@@ -1,7 +1,7 @@
-"""The counts of keys in `INFO keyspace`: estimates for the whole cluster, cached.
+"""Caches the cluster-wide estimates of key counts that `INFO keyspace` shows.
 
-Some clients send INFO on every new connection, so counting takes at most a hundredth of the time, and a command waits
-for it only briefly.
+Some clients send INFO on every new connection. So a node spends at most 1% of its time on counting, and INFO waits only
+briefly for a count.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from quorate.node.store import ClusterAdmin
 VALID_MS: Final = 1_000
 VALID_MS_MAX: Final = 60_000
 REST: Final = 100
-"""Counts stay valid for this multiple of the time that they took."""
+"""A count stays valid for this multiple of the time that it took."""
 PAGES_MAX: Final = 32
 WAITING_MAX: Final = 64
 
@@ -30,7 +30,7 @@ class KeyCounts:
         self._clock = clock
         self._scheduler = scheduler
         self.sizes: list[BucketSize] = []
-        """As of the last count that succeeded."""
+        """The result of the last successful count."""
         self._due_ms = 0.0
         self._counting = False
         self._waiting: dict[Callable[[], None], None] = {}

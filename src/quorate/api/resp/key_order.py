@@ -31,17 +31,17 @@ if TYPE_CHECKING:
 NO_KEYS: Final = 0
 READS: Final = 1
 SETS: Final = 2
-"""SET with a value and nothing else: replaces whatever the key holds, and nothing is wrong with it."""
+"""A valid SET without options, which replaces whatever the key holds."""
 CHANGES: Final = 3
-"""Everything else that writes."""
+"""Any other write."""
 MEMBERS: Final = 4
-"""The first of several kinds. Commands of one such kind change single members of a collection, in the same way, so that
-it does not matter which comes first unless they name the same member."""
+"""The first of several kinds that change single members of a collection. Two commands of the same such kind commute
+unless they name the same member."""
 NO_MEMBERS: Final[frozenset[bytes]] = frozenset()
 
 
 class Ticket:
-    """A command that runs or waits."""
+    """A command's entry in the lanes of its keys."""
 
     __slots__ = (
         "account",
@@ -61,44 +61,44 @@ class Ticket:
     def __init__(self, kind: int, names: list[bytes], members: frozenset[bytes] = NO_MEMBERS) -> None:
         self.kind = kind
         self.names = names
-        """Each key once."""
+        """The command's keys, without duplicates."""
         self.members = members
-        """Those that it changes, if it is of such a kind."""
+        """The members that the command changes, if its kind is `MEMBERS` or above."""
         self.account = NOTHING
         """The user who sent the command. A SET never replaces that of another user."""
         self.runs_alone = False
-        """It reads or changes all keys: it waits for all earlier commands, and later ones wait for it."""
+        """True for a command on all keys. It waits for all earlier commands, and later ones wait for it."""
         self.lacking = 0
-        """Lanes in which others are in front."""
+        """The number of lanes in which the command is still waiting."""
         self.start: Callable[[], None] | None = None
         """Starts a command that had to wait."""
         self.replaced: Ticket | None = None
-        """The SET before this one, which did not run: what becomes of this one becomes of both."""
+        """The preceding SET that this one made redundant. It does not run, and gets the same reply."""
         self.place: PendingReply | None = None
-        """Where the reply belongs, if the command had to wait."""
+        """The reserved place of the reply, if the command had to wait."""
         self.held_bytes = 0
-        """What the ticket counts for in its connection's `held_bytes`."""
+        """The command's share of its connection's `held_bytes`."""
         self.more_requests = 0
-        """What it counts for in its connection's `in_flight`, beside the one of its pending reply."""
+        """The command's share of its connection's `in_flight`, beyond the one for its pending reply."""
         self.answered: Callable[[bytes], None] | None = None
         """Called with the reply."""
 
 
 class Lane:
-    """The commands on one key: those at the front, which run together, and those behind them."""
+    """The commands on one key: those at the front run concurrently, and the others wait behind them."""
 
     __slots__ = ("behind", "front", "kind", "members")
 
     def __init__(self, kind: int, members: frozenset[bytes] = NO_MEMBERS) -> None:
         self.kind = kind
-        """Of those at the front."""
+        """The kind of the commands at the front."""
         self.members = set(members)
-        """Of all at the front."""
+        """The members that the commands at the front change."""
         self.front = 1
         self.behind: deque[Ticket] | None = None
 
     def takes(self, ticket: Ticket) -> bool:
-        """May this command run beside those at the front?"""
+        """True if the command may run concurrently with those at the front."""
         kind = self.kind
         if kind != ticket.kind or kind in (SETS, CHANGES):
             return False
@@ -112,21 +112,22 @@ class KeyOrder:
 
     def __init__(self) -> None:
         self.alone: dict[bytes, PendingReply] = {}
-        """Keys that one command uses and no other wants."""
+        """Keys that a single command is using. They need no lane until a second command arrives."""
         self._lanes: dict[bytes, Lane] = {}
         self._ready: deque[Ticket] = deque()
         self._starting = False
 
     def names(self) -> list[bytes]:
-        """All keys in use."""
+        """Return all keys that running or waiting commands use."""
         return [*self.alone, *self._lanes]
 
     def free(self, name: bytes) -> bool:
-        """Does no command use this key?"""
+        """True if no command uses this key."""
         return name not in self.alone and name not in self._lanes
 
     def enter(self, ticket: Ticket) -> bool:
-        """May this command run now? If not, its `start` is called when it may, unless a later SET replaces it."""
+        """Add a command, and return True if it may run now. Otherwise its `start` is called later, unless a SET
+        replaces it."""
         lanes = self._lanes
         for name in ticket.names:
             if name in self.alone:
@@ -145,12 +146,12 @@ class KeyOrder:
         return ticket.lacking == 0
 
     def leave(self, ticket: Ticket) -> None:
-        """This command has been answered: start those that waited for it alone."""
+        """Remove a finished command, and start those that waited only for it."""
         lanes = self._lanes
         for name in ticket.names:
             lane = lanes.get(name)
             if lane is None:
-                continue  # All were dropped.
+                continue  # The connection was lost, and `drop` has cleared the lanes.
             lane.front -= 1
             lane.members -= ticket.members
             if lane.front:
@@ -163,17 +164,17 @@ class KeyOrder:
             self._start_ready()
 
     def drop(self) -> None:
-        """Start nothing that waits."""
+        """Discard all waiting commands."""
         self.alone.clear()
         self._lanes.clear()
         self._ready.clear()
 
     def _make_lane(self, name: bytes) -> None:
-        """For a command that was alone."""
+        """Create a lane for a key whose command has been alone on it so far."""
         pending = self.alone.pop(name)
         pending.key = None
         pending.ticket = Ticket(pending.kind, [name])
-        # Which members it changes was not kept.
+        # The command's members were not recorded, so it counts as a general write.
         self._lanes[name] = Lane(min(pending.kind, CHANGES))
 
     def _move_up(self, lane: Lane, behind: deque[Ticket]) -> None:
@@ -196,7 +197,8 @@ class KeyOrder:
             self._ready.append(ticket)
 
     def _start_ready(self) -> None:
-        """A loop, not recursion: commands may be answered as they start."""
+        """Start the commands that are ready. This loops instead of recursing, since a command may finish as it
+        starts."""
         self._starting = True
         try:
             while self._ready:

@@ -1,10 +1,7 @@
-"""The RESP listener: what all client connections of one node share.
+"""The state that all Redis connections of one node share.
 
-It hands out connections, flushes those that have replies once at the end of a turn of the loop (one callback and one
-write a connection, however many replies), and looks at their time limits with one timer for all.
-
-Rejected: a timer for each connection. It would be set and cancelled with every command, and no limit here needs to be
-exact to the millisecond.
+The listener admits connections, flushes their replies once per iteration of the event loop, and checks all their time
+limits with a single timer.
 """
 
 from __future__ import annotations
@@ -40,14 +37,13 @@ from quorate.node.restore.backups import Backups
 from quorate.node.store import Store
 
 _STALL_MS: Final = 150.0
-"""A sweep that is later than this shows a stall of the node."""
+"""If the periodic sweep is later than this, the event loop has stalled."""
 
 
 class RespListener:
-    """The RESP interface of `store`. `connect` is the protocol factory for `loop.create_server`.
+    """Serves `store` to Redis clients. Call `close` to end all connections and the timer.
 
-    `logins` judges what clients have to show; without it, `password` is what they need, or None: nothing. Call `close`
-    to end all connections and the timer.
+    `logins` checks credentials. Without it, clients need `password`, or nothing if that is None.
     """
 
     def __init__(
@@ -69,7 +65,7 @@ class RespListener:
         assert 0 < value_bytes_max < limits.COMMAND_BYTES_MAX, "a value must fit into a command"
         self.commands, self.store = commands, store
         self.first_release_names, self.presumed_release = first_release_names, first_release.UNKNOWN
-        self.backups = backups  # None: the store is in memory, or this is a test.
+        self.backups = backups  # None if the store is in memory.
         self.clock = clock
         self.memory = memory or ClientMemory(clock)
         self.logins = logins or Logins(clock, scheduler, password, Audit(scheduler, store.count))
@@ -77,19 +73,19 @@ class RespListener:
         self.value_bytes_max = value_bytes_max
         self.connections_max = connections_max
         self.timeouts = timeouts or Timeouts()
-        self.started_ms = self.now_ms = clock.monotonic_ms()  # As of the last sweep: exact enough for time limits.
+        self.started_ms = self.now_ms = clock.monotonic_ms()  # Updated by each sweep, which is enough for time limits.
         self.topology = Topology(store)
         self.subscriptions = Subscriptions()
         store.on_published(self._on_published)
         self.scan_cursors = ScanCursors(store, limits.SCAN_CURSORS_MAX)
         self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
         self.scripts = Scripts()
-        self.pops_in_flight = 0  # Those that may have taken an element, and have neither delivered nor returned it.
-        self.connections: dict[int, RespConnection] = {}  # By client id, in the order of their arrival.
-        self._strangers: dict[int, RespConnection] = {}  # See `RespConnection.stranger`.
-        self.on_empty: Callable[[], None] = lambda: None  # Called when the last client has gone.
-        self.compactions: Compactions | None = None  # None: the store is in memory, or this is a test.
-        self.settings: Callable[[], Mapping[str, str]] = dict  # What CONFIG SET can change, as it is now.
+        self.pops_in_flight = 0  # Pops whose elements are neither delivered nor requeued yet.
+        self.connections: dict[int, RespConnection] = {}  # By client id, oldest first.
+        self._strangers: dict[int, RespConnection] = {}  # The connections that are evicted first.
+        self.on_empty: Callable[[], None] = lambda: None  # Called when the last client has disconnected.
+        self.compactions: Compactions | None = None  # None if the store is in memory.
+        self.settings: Callable[[], Mapping[str, str]] = dict  # Returns the settings that CONFIG SET can change.
         self.change_settings: Callable[[Mapping[str, str]], None] = lambda changes: None  # Raises `CallerError`.
         self.scheduler = scheduler
         self.command_log = CommandLog()
@@ -102,27 +98,28 @@ class RespListener:
         self._timer: Cancellable = scheduler.call_later(self.timeouts.sweep_ms, self._sweep)
 
     def connect(self) -> RespConnection:
-        """A new connection's protocol object."""
+        """Create the protocol object of a new connection. This is the factory for `loop.create_server`."""
         self.connections_made += 1
         return RespConnection(self, self.connections_made, self.commands.before_login)
 
     def close(self) -> None:
-        """Read no more commands; each connection closes once its replies have left. Idempotent."""
+        """Stop accepting commands. Each connection closes once its replies are sent. Safe to call repeatedly."""
         self._closed = True
         self._timer.cancel()
         for connection in list(self.connections.values()):
             connection.close_after_replies()
 
     def abort(self) -> None:
-        """Close everything at once."""
+        """Close all connections immediately."""
         self.close()
         for connection in list(self.connections.values()):
             connection.abort()
 
-    # For the connections.
+    # Methods for connections.
 
     def admit(self, connection: RespConnection) -> bool:
-        """Count a new connection in. If there are too many, the oldest stranger makes room."""
+        """Register a new connection, or return False. At the limit, the oldest one that has not authenticated is
+        evicted."""
         if self._closed:
             return False
         if len(self.connections) >= self.connections_max:
@@ -138,12 +135,12 @@ class RespListener:
         return True
 
     def meet(self, connection: RespConnection) -> None:
-        """`connection` is a stranger, from now on."""
+        """Mark a connection as unauthenticated, which makes it a candidate for eviction."""
         connection.stranger = True
         self._strangers[connection.number] = connection
 
     def recognize(self, connection: RespConnection) -> None:
-        """`connection` is no stranger any more."""
+        """Protect an authenticated connection from eviction."""
         connection.stranger = False
         self._strangers.pop(connection.number, None)
 
@@ -162,12 +159,12 @@ class RespListener:
         return self.commands.all if connection.authenticated else self.commands.before_login
 
     def _renew_logins(self) -> None:
-        """Users have changed: their new rights also apply to open connections."""
+        """Apply a change of users to all open connections."""
         for connection in list(self.connections.values()):
             connection.renew_login()
 
     def refuse(self, connection: RespConnection, arguments: list[bytes]) -> None:
-        """Answer a command that this client cannot call now. In a transaction, queue it."""
+        """Handle a command that the client cannot run in its current state. After MULTI, that means queuing it."""
         name = arguments[0]
         if connection.transaction is not None:
             connection.reply(self._queue(connection, connection.transaction, arguments))
@@ -180,14 +177,14 @@ class RespListener:
             connection.reply(self.commands.refusal(name))
 
     def _denial(self, connection: RespConnection, arguments: list[bytes]) -> bytes:
-        """The error reply if this is a valid command to which the user has no right, or else nothing."""
+        """Return the error reply if this is a valid command that the user has no right to run, or else nothing."""
         command = self.commands.find(arguments[0])
         if command is None or not command.arguments_min <= len(arguments) <= command.arguments_max:
             return b""
         return connection.denial(command, arguments)
 
     def _queue(self, connection: RespConnection, transaction: Transaction, arguments: list[bytes]) -> bytes:
-        """Queue a command, and give the reply to it. One that would fail in any case ends the transaction."""
+        """Queue a command, and return the reply. A command that is certain to fail aborts the transaction."""
         try:
             error = self._unfit_for_queue(connection, arguments)
             if not error:
@@ -223,14 +220,15 @@ class RespListener:
             self.subscriptions.deliver(channel, message, sharded)
 
     def flush_soon(self, connection: RespConnection) -> None:
-        """Flush `connection` at the end of this turn."""
+        """Flush `connection` at the end of this iteration of the event loop."""
         due = self._flush_due
         due.append(connection)
         if len(due) == 1:
             self.scheduler.call_soon(self._flush)
 
     def has_stalled(self) -> bool:
-        """True from a stall until the next punctual sweep. Commands may then be much older than they look."""
+        """True from a stall of the event loop until the next punctual sweep. Commands may then be older than they
+        look."""
         return self._sweep_was_late or self._sweep_is_late(self.clock.monotonic_ms())
 
     def _sweep_is_late(self, now_ms: float) -> bool:

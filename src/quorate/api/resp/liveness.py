@@ -12,7 +12,7 @@ _KEEPALIVE_PROBES: Final = 3
 
 
 def keep_alive(transport: asyncio.Transport | None) -> None:
-    """Detect the loss of the client's machine. Subscribers and blocked clients are silent, and have no time limit."""
+    """Turn on TCP keepalive. Subscribers and blocked clients have no idle timeout that would detect a lost machine."""
     if transport is None:
         return
     handle = transport.get_extra_info("socket")

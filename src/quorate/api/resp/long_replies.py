@@ -1,4 +1,4 @@
-"""Replies with many elements. Other requests run while they are encoded."""
+"""Encodes replies with many elements in steps, so that other requests can run in between."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ T = TypeVar("T")
 async def array(
     call: Call, items: list[T], encode: Callable[[T], bytes], header: bytes = b"", step: int = slices.ITEMS_PER_TURN
 ) -> bytes:
-    """An array with one element for each item, unless there is another `header`. A long list is emptied."""
+    """Encode an array with one element per item, or use another `header`. A long list of `items` is emptied."""
     header = header or b"*%d\r\n" % len(items)
     return b"".join([header, *await slices.converted(call, items, lambda part: b"".join(map(encode, part)), step)])
 
 
 async def members(call: Call, names: list[bytes]) -> bytes:
-    """A set of bulk strings."""
+    """Encode a set of bulk strings."""
     return await array(call, names, replies.bulk, b"~%d\r\n" % len(names) if call.resp3 else b"")
 
 
 async def fields(call: Call, items: list[tuple[bytes, bytes]]) -> bytes:
-    """A map of bulk strings."""
+    """Encode a map of bulk strings."""
     if len(items) <= slices.ITEMS_PER_TURN:
         return replies.fields(items, call.resp3)
     header = b"%%%d\r\n" % len(items) if call.resp3 else b"*%d\r\n" % (2 * len(items))
@@ -34,7 +34,7 @@ async def fields(call: Call, items: list[tuple[bytes, bytes]]) -> bytes:
 
 
 async def pairs(call: Call, items: list[T], encode: Callable[[T], bytes]) -> bytes:
-    """`encode` gives two elements for each item. RESP3 has an array for each pair, and RESP2 one for all."""
+    """Encode two elements per item: as an array of pairs in RESP3, and as one flat array in RESP2."""
     if call.resp3:
         return await array(call, items, lambda item: b"*2\r\n" + encode(item))
     return await array(call, items, encode, b"*%d\r\n" % (2 * len(items)))

@@ -22,11 +22,11 @@ if TYPE_CHECKING:
     from quorate.api.resp.listener import RespListener
 
 AGE_MAX_MS: Final = 60_000
-"""An older write is listed because it has moved to another replica, and is not reported."""
+"""An older write appears in the feed only because its key has moved to another replica, so it sends no event."""
 
 
 def begin_notifications(server: RespListener) -> None:
-    """Call when a client has subscribed."""
+    """Start following the feeds if a client has subscribed to keyspace notifications."""
     subscriptions = server.subscriptions
     if subscriptions.to_keyspace and not subscriptions.notifying:
         subscriptions.notifying = True
@@ -53,7 +53,8 @@ class _Notifications:
         self._followed.discard(bucket)
 
     async def _follow(self, bucket: bytes) -> None:
-        """Ends if the feed refuses the cursor. `run` then begins again."""
+        """Publish the changes of one bucket. If the feed rejects the cursor, this returns, and `run` starts it
+        again."""
         server, cursor, repeats = self._server, NOW, Repeats()
         while not self._ended:
             session = Session(server.database)

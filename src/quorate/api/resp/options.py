@@ -1,4 +1,4 @@
-"""Options of commands: what follows the positional arguments, as names in any case, each with one value or none."""
+"""Parses the options of commands. An option is a case-insensitive name, with one value or none."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ CLOCK_MAX_MS: Final = 10**15
 _AT: Final = ord("@")
 
 TimeLimit = tuple[int, int, int | None]
-"""(milliseconds, the client's clock when it sent the command, the age of a repeat or else None)"""
+"""A parsed TIMEOUT: the limit in milliseconds, the client's clock at sending, and the age of a retry or None."""
 _CLAUSE_LENGTHS: Final = {b"IF": 3, b"PUT": 5, b"DEL": 2}
 NOT_SAID: Final = -1
 NO_LIMIT: Final = (0, NOT_SAID, None)
 
 
 def flag(_: bytes) -> bool:
-    """The conversion of an option that has no value: it is there."""
+    """Marks an option that takes no value."""
     return True
 
 
 def integer_amount(text: bytes) -> int:
-    """An integer as Redis accepts it: 64 bits, with nothing around it. Raises `CallerError`."""
+    """Parse a 64-bit integer as strictly as Redis does. Raises `CallerError`."""
     number = number_of(text)
     if not isinstance(number, int):
         raise CallerError("value is not an integer or out of range")
@@ -38,7 +38,7 @@ def integer_amount(text: bytes) -> int:
 
 
 def float_amount(text: bytes, infinite: str = "value is NaN or Infinity") -> float:
-    """A finite number. Raises `CallerError`; with the message `infinite` for an infinity."""
+    """Parse a finite number. Raises `CallerError`, with the message `infinite` for an infinity."""
     number = number_of(text)
     if number is None:
         is_infinite = text[:16].lower().lstrip(b"+-") in (b"inf", b"infinity")
@@ -51,8 +51,8 @@ def database_number(text: bytes) -> int:
 
 
 def time_limit(text: bytes) -> TimeLimit:
-    """The conversion of TIMEOUT: `ms`, `ms@clock` or `ms@clock:attempt`, where `clock` is any clock of the client's
-    that counts milliseconds and is never set, and `attempt` counts from 1."""
+    """Parse TIMEOUT: `ms`, `ms@clock` or `ms@clock:attempt`. `clock` is the client's monotonic time in milliseconds,
+    and `attempt` counts from 1."""
     at = index_of(text, _AT, DIGITS_MAX)
     limit, clock = decimal_in(text, 0, at), decimal_in(text, at + 1, len(text))
     if 1 <= limit <= REQUEST_TIMEOUT_MAX_MS and 0 <= clock <= CLOCK_MAX_MS:
@@ -67,7 +67,7 @@ def time_limit(text: bytes) -> TimeLimit:
 
 
 def _age_ms(attempt: int) -> int | None:
-    """The `PutRequest.age_ms` that an attempt number stands for; None: it is no repeat."""
+    """Return the `PutRequest.age_ms` that an attempt number encodes, or None if the request is not a retry."""
     if attempt < ATTEMPT_FIRST:
         return AGE_UNKNOWN if attempt > 1 else None
     if attempt == ATTEMPT_FIRST:
@@ -76,7 +76,7 @@ def _age_ms(attempt: int) -> int | None:
 
 
 def parse_options(arguments: list[bytes], start: int, known: dict[bytes, Convert]) -> dict[bytes, Any]:
-    """The options in `arguments[start:]`, by their names in upper case; raises `CallerError`."""
+    """Parse the options in `arguments[start:]` into a dict by upper-case name. Raises `CallerError`."""
     options: dict[bytes, Any] = {}
     at, end = start, len(arguments)
     while at < end:
@@ -101,7 +101,8 @@ def parse_options(arguments: list[bytes], start: int, known: dict[bytes, Convert
 
 
 def counted_keys(arguments: list[bytes], at: int) -> list[bytes]:
-    """The keys that follow their number, which stands at `at`. Raises `CallerError` in Redis's words."""
+    """Return the keys that follow the `numkeys` argument at position `at`. Raises `CallerError` with Redis's
+    wording."""
     name = arguments[0].decode("latin-1").lower()
     if name.startswith(("zunion", "zinter", "zdiff")):
         wording, beyond = NOT_AN_INTEGER, f"at least 1 input key is needed for '{name}' command"
@@ -116,7 +117,7 @@ def counted_keys(arguments: list[bytes], at: int) -> list[bytes]:
 
 
 def transact_clauses(arguments: list[bytes]) -> list[tuple[bytes, bytes, list[bytes]]]:
-    """(verb, key, further arguments) of each clause of KV.TRANSACT. Raises `CallerError`."""
+    """Split KV.TRANSACT into its clauses, each a verb, a key and further arguments. Raises `CallerError`."""
     clauses = []
     at = 1
     while at < len(arguments):

@@ -1,13 +1,10 @@
 """Retries the requests of a pipeline while the node is overloaded.
 
-A client that sends thousands of commands at once waits for all their replies anyway. So if the node sheds one of its
-requests, the request is repeated after the delay that the node names, and the connection reads more slowly. A command
-that comes alone is refused immediately, because there may be thousands of such clients.
+A client that sends thousands of commands together waits for all their replies anyway. So a request that the node sheds
+is retried after the suggested delay, and the connection reads more slowly.
 
-A request with a time limit is not repeated: its client may have turned to another node.
-
-Rejected: so few requests in flight that no node sheds them (pipelines become slower); a higher minimum for the node's
-limit (slow nodes would time out); a queue in the node (under constant overload it only adds latency).
+Two kinds of requests are not retried: a command that arrives alone, because there may be thousands of such clients, and
+a request with a time limit, because its client may have switched to another node.
 """
 
 from __future__ import annotations
@@ -30,7 +27,7 @@ _RETRY_AFTER_MIN_MS: Final = 10
 
 
 class RetryingStore:
-    """A `Store` for the commands of one connection."""
+    """Wraps the `Store` for one connection, and retries its pipelined requests."""
 
     def __init__(self, connection: RespConnection, store: Store) -> None:
         self._connection = connection
@@ -39,7 +36,7 @@ class RetryingStore:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._store, name)
 
-    # Every transaction uses these, and `__getattr__` is called only after a slow failed look-up.
+    # These are spelled out because every transaction uses them, and `__getattr__` is slow.
 
     @property
     def serves(self) -> bool:
@@ -71,7 +68,7 @@ class RetryingStore:
 
 
 class _Retry:
-    """A request that is made until the store takes it."""
+    """Resends one request until the store accepts it, or `PIPELINE_PATIENCE_MS` has passed."""
 
     __slots__ = ("_ask", "_connection", "_reply", "_request", "_since_ms")
 
@@ -81,7 +78,7 @@ class _Retry:
         self._request = request
         self._reply = reply
         self._since_ms = 0.0
-        """When it was refused first."""
+        """The time of the first refusal."""
 
     def on_result(self, result: Any) -> None:
         if type(result) is Failure and result.kind == "overloaded":

@@ -1,22 +1,14 @@
-"""The request parser: bytes from a client in, commands out; no IO, no clock.
+"""Parses the bytes from a client into commands, without IO.
 
-A command is an array of bulk strings (`*2\\r\\n$3\\r\\nGET\\r\\n$1\\r\\nk\\r\\n`) or, for people at a terminal, a line
-of words. Nothing a client *declares* makes this parser take memory: it checks each declared size against its bounds
-and then holds only bytes that have arrived.
+A command is an array of bulk strings or, for people at a terminal, a line of words.
 
 Invariants:
-- The commands that come out do not depend on how the bytes were cut into pieces.
-- Cost is linear in the bytes received: arguments already read are kept, never read again, and while a large argument
-  is on its way its pieces are only appended until all of it is there.
-- After a `ProtocolError` the stream has no meaning any more; the connection must be closed.
-- A value above the limit is never held: its bytes are dropped as they arrive, and its command is refused.
-- Binary data is never a line of words. A web page can make a browser send a TLS hello with a line of its choice in it.
-
-Rejected: a reply reader such as hiredis's. It is made for what a trusted server sends: it allocates an array of the
-declared length before any element arrives.
-
-Also rejected: hiredis behind a check of the sizes (finding the sizes is the parsing), and a native parser of our own
-(its memory safety would need proof, for a small share of a request's cost).
+- The commands do not depend on how the bytes were split into packets.
+- The cost is linear in the bytes received.
+- Memory is taken only for bytes that have arrived, never for a declared size. That rules out hiredis's reader.
+- A value above the limit is discarded as it arrives, and its command is refused.
+- Binary data is never parsed as a line of words. A web page can make a browser send a TLS hello that contains one.
+- After a `ProtocolError`, the connection must be closed.
 """
 
 from __future__ import annotations
@@ -38,7 +30,7 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 _HEADER_BYTES_MAX: Final = 16
-"""A `*` or `$`, as many digits as any size we accept could have, and the line end; with room to spare."""
+"""Maximum length of a header line: a `*` or `$`, a size, and the line end."""
 _BULK_BYTES_MIN: Final = len(b"$0\r\n\r\n")
 _ARRAY: Final = ord("*")
 _BULK: Final = ord("$")
@@ -50,38 +42,38 @@ _NINE: Final = ord("9")
 _HEADER_NOT_READ: Final = -1
 _SHORT_HEADER_BYTES: Final = len(b"*1\r\n")
 _ARGUMENT_OVERHEAD_BYTES: Final = 48
-"""What Python takes for an argument beside its bytes."""
+"""The memory that Python needs for an argument, beyond its bytes."""
 _TLS_HANDSHAKE: Final = 0x16
 _CONTROL_CHARACTERS: Final = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
 _TAKES_RECORDS: Final = b"KV.RESTORE"
-"""Its arguments are whole records, which may be larger than a value."""
+"""This command's arguments are whole records, which may exceed the limit for values."""
 _TAKE_TYPED_VALUES: Final = (b"KV.PUT", b"KV.PUTPART")
-"""Their value may be the JSON of a collection, whose size is judged when the content type has arrived too."""
+"""These commands may carry a collection as JSON, whose size can be checked only once the content type has arrived."""
 
 
 class ProtocolError(CallerError):
-    """The bytes are no RESP request, or one beyond the bounds."""
+    """The input is not valid RESP, or exceeds a limit of the protocol."""
 
 
 class CommandDropped(CallerError):
-    """The bytes of a command were dropped as they arrived, and the next command can follow."""
+    """A command was discarded as it arrived. The connection can continue with the next one."""
 
 
 class ValueTooLarge(CommandDropped):
-    """It had a value above the limit."""
+    """The command had a value above the size limit."""
 
 
 class NoRoom(CommandDropped):
-    """`drop_command` was called while it arrived."""
+    """The command was discarded because the node needed its memory."""
 
 
 def held_bytes_of(arguments: list[bytes]) -> int:
-    """What a command takes."""
+    """Estimate the memory that a parsed command takes."""
     return sum([len(argument) + _ARGUMENT_OVERHEAD_BYTES for argument in arguments])
 
 
 def _is_typed_put_within(arguments: list[bytes], value_bytes_max: int) -> bool:
-    """True if the command puts a typed value that `typed_values.fits` the limit."""
+    """True if the command puts a collection as JSON, and that is within the limit for values."""
     if arguments[0].upper() not in _TAKE_TYPED_VALUES:
         return False
     large = [one for one in arguments if len(one) > max(value_bytes_max, CONTEXT_TOKEN_BYTES_MAX)]
@@ -92,8 +84,8 @@ def _is_typed_put_within(arguments: list[bytes], value_bytes_max: int) -> bool:
 class RequestParser:
     """Incremental parser of one connection's requests.
 
-    `bytes_max` and `arguments_max` bound one command, and `value_bytes_max` each of its arguments; they may be changed
-    between commands (authentication raises them).
+    `bytes_max` and `arguments_max` bound a command, and `value_bytes_max` each argument. They may be changed between
+    commands.
     """
 
     __slots__ = (
@@ -125,42 +117,42 @@ class RequestParser:
         self.value_bytes_max = value_bytes_max
         self._data = b""
         self._at = 0
-        """`_data[_at:]` waits to be parsed."""
+        """The position in `_data` of the first unparsed byte."""
         self._partial = bytearray()
-        """Bytes that are not enough to go on with; `_data` has nothing left then."""
+        """Input that is too short to parse yet. While it is not empty, `_data` is exhausted."""
         self._needed_bytes = 0
-        """How long `_partial` must be before it is worth looking at."""
+        """The length that `_partial` must reach before parsing can continue."""
         self._arguments: list[bytes] = []
         self._missing = 0
-        """Arguments of the current command that are still to come; 0 between commands."""
+        """How many arguments of the current command are still to come. Zero between commands."""
         self._bulk_bytes = _HEADER_NOT_READ
         self._command_bytes = 0
         self._refusal: CommandDropped | None = None
-        """Why the current command is not taken in."""
+        """The error to raise in place of the current command, once it has fully arrived."""
         self._unwanted_bytes = 0
-        """What is still to come of an argument that is dropped."""
+        """How many more bytes of the current argument must be discarded."""
         self._again: list[list[bytes]] = []
-        """Commands that were put back, the next one last."""
+        """The commands to replay, in reverse order."""
         self._again_bytes = 0
 
     @property
     def in_command(self) -> bool:
-        """Has a command begun to arrive that is not there as a whole?"""
+        """True if only part of a command has arrived."""
         return self._missing > 0 or len(self._partial) > 0
 
     @property
     def has_more(self) -> bool:
-        """Has anything arrived behind the last command?"""
+        """True if any input follows the last command that `next` returned."""
         return self._at < len(self._data) or len(self._partial) > 0 or len(self._again) > 0
 
     @property
     def repeats(self) -> bool:
-        """Are there commands left that were put back?"""
+        """True while commands from `put_back` remain to be replayed."""
         return len(self._again) > 0
 
     @property
     def held_bytes(self) -> int:
-        """What has arrived, and is no command yet."""
+        """The memory taken by input that `next` has not returned yet."""
         waiting = len(self._data) + len(self._partial) + self._again_bytes
         arguments = self._arguments
         if not arguments:
@@ -169,7 +161,7 @@ class RequestParser:
         return waiting + whole + len(arguments) * _ARGUMENT_OVERHEAD_BYTES
 
     def feed(self, data: bytes) -> None:
-        """Take bytes from the client; `next` then gives the commands in them."""
+        """Add bytes from the client. Call `next` to get the commands in them."""
         if self._unwanted_bytes:
             unwanted = min(self._unwanted_bytes, len(data))
             self._unwanted_bytes -= unwanted
@@ -188,22 +180,20 @@ class RequestParser:
             self._at = 0
 
     def put_back(self, commands: list[list[bytes]], held_bytes: int) -> None:
-        """Give these commands once more, before what has arrived after them. `held_bytes`: of all together."""
+        """Have `next` return these commands again, ahead of newer input. `held_bytes` is their total size."""
         assert not self._again, "they are given in the order in which they came"
         self._again = commands[::-1]
         self._again_bytes = held_bytes
 
     def drop_command(self) -> None:
-        """Let go of commands that were put back, of a command that has arrived in part, and of what is still to come of
-        the argument in it.
-
-        Once all of that has come, `next` raises `NoRoom`."""
+        """Discard the commands to replay, and the partly received command. `next` raises `NoRoom` once the rest of that
+        command has arrived."""
         self._again = []
         self._again_bytes = 0
         if not self._missing:
             return
         if self._arguments and self._arguments[0].upper() in _TAKE_TYPED_VALUES:
-            self._refusal = None  # Its value has not been judged yet.
+            self._refusal = None  # The value's size has not been checked yet.
         self._refusal = self._refusal or NoRoom("there was no room for the command")
         self._arguments = [b""] * len(self._arguments)
         self._command_bytes = 0
@@ -216,7 +206,7 @@ class RequestParser:
             self._needed_bytes = 0
 
     def next(self) -> list[bytes] | None:
-        """The next whole command, never empty, its name first; None if more bytes are needed.
+        """Return the arguments of the next command, starting with its name, or None if more input is needed.
 
         Raises `ProtocolError`, or `CommandDropped` in place of a command.
         """
@@ -256,7 +246,7 @@ class RequestParser:
         return None
 
     def _next_arguments(self) -> list[bytes] | None:
-        """Read the arguments of a command that has begun."""
+        """Parse the remaining arguments of the current command. Returns None if more input is needed."""
         data, arguments = self._data, self._arguments
         at: i64 = self._at
         available: i64 = len(data)
@@ -264,7 +254,7 @@ class RequestParser:
         total: i64 = self._command_bytes
         for missing in range(self._missing, 0, -1):
             if size < 0:
-                # Digit by digit: compiled, that is several times faster than to search, slice and look up.
+                # In compiled code, reading the size digit by digit is several times faster than searching and slicing.
                 stop, size = at + 1, 0
                 while stop < available and stop - at < _HEADER_BYTES_MAX and _ZERO <= data[stop] <= _NINE:
                     size = size * 10 + data[stop] - _ZERO
@@ -306,8 +296,8 @@ class RequestParser:
         return arguments
 
     def _skip(self, size: int, total: int, arrived: int) -> int:
-        """How many of the `arrived` bytes to skip, for the argument is too large; -1: it is not. Once its last byte has
-        come, it is read as if it had been empty. Raises `ProtocolError` if the command is too large."""
+        """Start discarding an oversized argument, which will then parse as empty. Returns how many of the `arrived`
+        bytes to skip, or -1 if the argument is allowed. Raises `ProtocolError` if the whole command is too large."""
         if total > self.bytes_max:
             raise ProtocolError(
                 f"Protocol error: invalid bulk length: a command has at most {self.bytes_max} bytes here"
@@ -323,14 +313,14 @@ class RequestParser:
         return min(arrived, size)
 
     def _keep(self, at: int, missing: int, bulk_bytes: int, command_bytes: int) -> None:
-        """Remember how far the current command has been read."""
+        """Save the position in the current command until more input arrives."""
         self._at = at
         self._missing = missing
         self._bulk_bytes = bulk_bytes
         self._command_bytes = command_bytes
 
     def _count(self, digits: bytes) -> int:
-        """How many arguments `digits` announce; 0 for none and less, which is no command, as in Redis."""
+        """Parse the number of arguments. As in Redis, zero or less is an empty command, for which this returns 0."""
         if not digits.isdigit():
             if digits[:1] == b"-" and digits[1:].isdigit():
                 return 0
@@ -341,7 +331,7 @@ class RequestParser:
         return count
 
     def _size(self, header: bytes) -> int:
-        """The size that the header of a bulk string declares."""
+        """Parse the size in the header of a bulk string."""
         digits = header[1:]
         if not header or header[0] != _BULK:
             raise ProtocolError(f"Protocol error: expected '$', got {header[:1].decode('latin-1')!a}")
@@ -350,7 +340,8 @@ class RequestParser:
         return int(digits)
 
     def _next_inline(self) -> list[bytes] | None:
-        """A command typed as a line of words; an empty list for an empty line."""
+        """Parse a command typed as a line of words. Returns an empty list for an empty line, and None if it is
+        incomplete."""
         data, at = self._data, self._at
         stop = data.find(b"\n", at, at + INLINE_COMMAND_BYTES_MAX)
         if data[at] == _TLS_HANDSHAKE:
@@ -372,7 +363,7 @@ class RequestParser:
         self._wait(waiting + 1)
 
     def _wait(self, needed_bytes: int) -> None:
-        """Keep what is left until it has grown to `needed_bytes`."""
+        """Buffer the unparsed input until it has grown to `needed_bytes`."""
         assert needed_bytes > len(self._data) - self._at, "there is enough to go on with"
         self._partial = bytearray(memoryview(self._data)[self._at :])
         self._needed_bytes = needed_bytes

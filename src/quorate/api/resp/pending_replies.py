@@ -27,7 +27,7 @@ Result = TypeVar("Result")
 
 
 class PendingReply:
-    """The place of one reply."""
+    """One command's place in its connection's queue of replies. It is filled exactly once."""
 
     __slots__ = (
         "arguments",
@@ -45,31 +45,32 @@ class PendingReply:
     def __init__(self, connection: RespConnection, resp3: bool, held_bytes: int = 0) -> None:
         self.connection = connection
         self.resp3 = resp3
-        """The protocol version when the command was read: HELLO must not change replies that are on their way."""
+        """The protocol version when the command was read. A later HELLO must not change this reply."""
         self.held_bytes = held_bytes
-        """What this reply counts for in the connection's `held_bytes`: the value on its way in, then the reply."""
+        """This command's share of its connection's `held_bytes`, until the reply takes its place."""
         self.body: bytes | None = None
-        """The reply, as soon as there is one."""
+        """The encoded reply, or None while the command runs."""
         self.key: bytes | None = None
-        """In `key_order.alone`, for a command of this `kind`."""
+        """The key under which this command is listed in `KeyOrder.alone`, if any."""
         self.kind = 0
         self.ticket: Ticket | None = None
-        """Of a command on keys for which others may wait."""
+        """The command's entry in the lanes of its keys, if other commands may be waiting for it."""
         self.usage: Usage | None = None
-        """Of its command, which began at `started_ms` with these `arguments`."""
+        """The statistics to update when the command ends."""
         self.arguments: list[bytes] | None = None
         self.started_ms = 0.0
         connection.in_flight += 1
 
     def hold(self, size: int) -> None:
-        """Count `size` more bytes for this reply until it is there."""
+        """Charge `size` more bytes to the connection, until the reply is filled."""
         if self.body is None:
             self.held_bytes += size
             self.connection.held_bytes += size
             self.connection.count_growth()
 
     def fill(self, body: bytes) -> None:
-        """Set the reply; it leaves at the end of this turn of the loop if all earlier ones are there."""
+        """Set the reply. It is sent at the end of this iteration of the event loop, or once all earlier ones are
+        filled."""
         assert self.body is None, "a command is answered once"
         self.body = body
         connection = self.connection
@@ -88,11 +89,12 @@ class PendingReply:
             finish(connection, self.ticket, body)
 
     def tell(self, result: Admin | Failure) -> None:
-        """A callback for the Store: answer with the document that it gives, or with the failure."""
+        """Reply with the result of an admin request: its JSON document, or the failure."""
         self.fill(replies.failure(result) if isinstance(result, Failure) else replies.json(result.document))
 
     def unless_failed(self, then: Callable[[Result], None]) -> Callable[[Result | Failure], None]:
-        """A callback for the Store that goes on with `then`, or answers with the failure."""
+        """Return a callback for the store that passes a result to `then`, and replies with the error if there is
+        one."""
 
         def on_result(result: Result | Failure) -> None:
             if isinstance(result, Failure):

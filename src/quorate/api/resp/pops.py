@@ -1,14 +1,12 @@
-"""Keeps the node from losing what a pop has taken when the pop's write gets no answer, or its client has left.
+"""Makes sure that a popped element is not lost when the pop's outcome is unknown, or its client has disconnected.
 
-The node asks for the outcome until it learns it (`data.transactions.doubts`). An element then goes to the client, or
-back into its key. It is put back only if its pop is known to be done, so it is never delivered twice.
+The node keeps asking for the outcome. The element then goes to the client, or is requeued. It is requeued only if the
+pop is known to be done, so it is never delivered twice. In an always-writable bucket, the store resolves the outcome.
 
-A pop begins only when the earlier replies of its pipeline have left. Otherwise its element would wait behind them, and
-be lost if the client left.
+A pop starts only after the earlier replies of its pipeline are sent. Otherwise its element would wait behind them, and
+be lost if the client disconnected.
 
-In an always-writable bucket, the store finds out the outcome (`node.leases.in_doubt`).
-
-A transaction or script also waits for its outcome, but is never undone: other clients may have acted on its writes.
+A transaction or script also waits for its outcome, but is never undone, because other clients may have seen its writes.
 """
 
 from __future__ import annotations
@@ -35,7 +33,7 @@ if TYPE_CHECKING:
 IN_DOUBT: Final = Failure("unknown", "the write got no answer; if it has taken an element, the node will put it back")
 LEFT: Final = Failure("unavailable", "not done: the client has closed its side of the connection")
 _LOCKED_IN_DOUBT_MS: Final = 500
-"""How long a write in doubt keeps the other transactions of its keys waiting."""
+"""How long a write with an unknown outcome keeps other transactions on its keys waiting."""
 
 log = logging.getLogger("quorate.server")
 
@@ -50,9 +48,10 @@ R = TypeVar("R", bound=Returnable)
 
 
 class Pop(Generic[R]):
-    """One attempt to take elements. It is in flight until `end`: they are then delivered or put back, if there are any.
+    """One attempt to pop elements. It counts as in flight until `end`, when they have been delivered or requeued.
 
-    `dismiss` must reply to the client, unless it has its reply. The node then continues alone.
+    If the outcome stays unknown for too long, `dismiss` is called to reply to the client, and the node continues
+    without it.
     """
 
     def __init__(self, call: Call, keys: Sequence[Key], dismiss: Callable[[], None]) -> None:
@@ -62,10 +61,10 @@ class Pop(Generic[R]):
         self._dismiss = dismiss
         self._began_ms = self._server.clock.monotonic_ms()
         self.taken: R | None = None
-        """By the latest run of the transaction, which may still fail."""
+        """What the latest run of the transaction has popped. Its commit may still fail."""
 
     def start(self, take: Callable[[Call], Operation[R | None]], then: Callable[[R | Failure | None], None]) -> None:
-        """`take` is the body of a transaction."""
+        """Run `take` as a transaction, and pass its result to `then`."""
 
         async def body(inside: Call) -> R | None:
             self.taken = None
@@ -74,7 +73,7 @@ class Pop(Generic[R]):
 
         def on_result(result: R | Failure | None) -> None:
             if isinstance(result, Failure) and result.kind == "unknown" and self.taken is not None:
-                # If the pop was not done, putting its element back would repeat it.
+                # Requeuing would duplicate the element if the pop was not done.
                 _report_loss(self._call, self._keys, result)
             then(result)
 
@@ -89,7 +88,7 @@ class Pop(Generic[R]):
             then()
 
         assert self.taken is not None, "the pop is done"
-        # The command may have ended, or its user may have lost its rights.
+        # Use a new session, because the command may have ended, or its user may have lost its rights.
         session = self._resolving(Session(self._server.database))
         session.run(self.taken.put_back(session), on_result)
 
@@ -101,7 +100,8 @@ class Pop(Generic[R]):
         return session
 
     def _keeps_resolving(self) -> bool:
-        """Only this node can save the element, so it keeps trying after the client has got its reply."""
+        """True while the node should keep asking for the outcome. It continues after the client has had its reply,
+        because no other node can save the element."""
         age_ms = self._server.clock.monotonic_ms() - self._began_ms
         if age_ms < limits.PUT_BACK_MS_MAX:
             return True
@@ -112,7 +112,8 @@ class Pop(Generic[R]):
 
 
 class _PlainPop(Generic[R]):
-    """A pop that does not block. Unlike `blocked`, it serves a client that has closed its side, if that is quick."""
+    """A pop that does not block. It still serves a client that has half-closed its connection, unless the pop is
+    slow."""
 
     def __init__(self, call: Call, keys: Sequence[Key], reply: Callable[[R | Failure | None], None]) -> None:
         self._call = call
@@ -149,7 +150,7 @@ class _PlainPop(Generic[R]):
 
 
 def can_put_back(call: Call, keys: Sequence[Key]) -> bool:
-    """True if a pop from these keys is a transaction of its own."""
+    """True if a pop from these keys runs as a transaction of its own, and so can be undone."""
     return call.workspace is None and call.spans(keys)
 
 
@@ -163,7 +164,7 @@ async def _take_for_good(call: Call, take: Callable[[Call], Operation[T | None]]
 async def _take_always_writable(
     call: Call, keys: Sequence[Key], take: Callable[[Call], Operation[R | None]]
 ) -> R | None:
-    """The pop may take so long that its client gives up."""
+    """Pop from an always-writable bucket, and requeue the elements if the client has given up by then."""
     began_ms = call.database.clock.monotonic_ms()
     with _in_flight(call):
         taken = await take(call)
@@ -178,7 +179,7 @@ async def _take_always_writable(
 
 @contextmanager
 def _in_flight(call: Call) -> Iterator[None]:
-    """A node that stops waits for these commands."""
+    """Count a pop as in flight. A node waits for such pops before it stops."""
     server = call.connection.server
     server.pops_in_flight += 1
     try:
@@ -188,7 +189,7 @@ def _in_flight(call: Call) -> Iterator[None]:
 
 
 def _may_go_on_alone(call: Call, began_ms: float) -> bool:
-    """The bounds for pops whose clients no longer wait."""
+    """True if the node may keep working on a pop whose client no longer waits."""
     server = call.connection.server
     is_full = server.pops_in_flight > limits.ABANDONED_POPS_MAX
     return not is_full and server.clock.monotonic_ms() - began_ms < limits.ABANDONED_POP_MS_MAX
@@ -208,7 +209,7 @@ def _report_loss(call: Call, keys: Sequence[Key], failure: Failure) -> None:
 
 
 async def _until_next(call: Call) -> None:
-    """Wait until the command's reply is the next to leave."""
+    """Wait until this command's reply is the next to be sent."""
     if call.workspace is not None or call.in_script:
         return
     call.has_left = partial(_has_left, call.connection, call.database.clock.monotonic_ms())
@@ -219,7 +220,7 @@ async def _until_next(call: Call) -> None:
 
 
 async def taking(call: Call, keys: Sequence[Key], take: Callable[[Call], Operation[R | None]]) -> R | None:
-    """Run a pop that does not block. None: there is nothing to take."""
+    """Run a pop that does not block. Returns None if there is nothing to pop."""
     await _until_next(call)
     if call.workspace is None and all(map(call.coordinates_edits, keys)):
         return await _take_always_writable(call, keys, take)
@@ -248,13 +249,13 @@ async def from_first(call: Call, keys: Sequence[Key], kind: bytes, last: bool, c
 
 
 async def take_value(call: Call, key: Key) -> bytes | None:
-    """GETDEL. It is a delete, and is never undone: that could revive a value that another client has deleted."""
+    """Run GETDEL. It is never undone, because that could revive a value that another client has deleted."""
 
     def take(session: Call) -> Operation[bytes | None]:
         return _take_for_good(session, lambda inside: strings.exchange(inside, key, None))
 
     async def unless_left(inside: Call) -> bytes | None:
-        """The transaction may have waited for the key, or run again."""
+        """Check the client again, because the transaction may have waited for the key or been retried."""
         if call.has_left():
             raise Failed(LEFT)
         return await take(inside)
@@ -269,7 +270,7 @@ async def take_value(call: Call, key: Key) -> bytes | None:
 async def until_known(
     call: Call, keys: Iterable[Key], body: Callable[[Call], Operation[T]], watched: Mapping[Key, Context] | None = None
 ) -> T:
-    """`atomically`, for a transaction or script. One that pops asks for its outcome for as long as its client waits."""
+    """Run a transaction or script. If it pops, keep asking for an unknown outcome for as long as the client waits."""
     if call.workspace is not None:
         return await body(call)
     server = call.connection.server
@@ -277,7 +278,7 @@ async def until_known(
 
     def on_pop() -> None:
         nonlocal wait_ms
-        wait_ms = limits.ABANDONED_POP_MS_MAX  # Only its reply can save the element.
+        wait_ms = limits.ABANDONED_POP_MS_MAX  # The element is lost unless the client gets the reply.
         call.mark_suffices = False
 
     call.resolve_ms, call.on_pop, call.mark_suffices = _LOCKED_IN_DOUBT_MS, on_pop, True

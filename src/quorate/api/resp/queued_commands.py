@@ -8,7 +8,7 @@ from quorate.base.errors import CallerError
 
 
 class Transaction:
-    """The commands that a client has sent since MULTI."""
+    """The commands that a client has queued since MULTI."""
 
     __slots__ = ("commands", "held_bytes", "refused")
 
@@ -16,7 +16,7 @@ class Transaction:
         self.commands: list[list[bytes]] = []
         self.held_bytes = 0
         self.refused = ""
-        """Why EXEC will run nothing; empty: it will."""
+        """Why EXEC will be aborted. Empty if it will run."""
 
     def refuse(self, why: str = "of previous errors.") -> None:
         self.refused = why

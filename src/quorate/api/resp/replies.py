@@ -1,10 +1,7 @@
-"""Encoders of replies, RESP2 and RESP3.
+"""Encodes replies in RESP2 and RESP3. Each function returns the bytes of one complete reply.
 
-Each gives the finished bytes of one reply. The two protocol versions differ, for us, in the null, in fractions (text in
-RESP2), in the map and the set (RESP2 has arrays instead), and in the messages to subscribers, which RESP3 pushes.
-Nothing else is pushed, and no attributes are sent: clients lose count of their replies over them.
-
-Rejected: sending text as RESP3 verbatim strings. No client needs them, and some hand the format prefix to the caller.
+The two versions differ in nulls, floats, maps, sets, and messages to subscribers. Quorate sends no attributes or
+verbatim strings, because several clients mishandle them.
 """
 
 from __future__ import annotations
@@ -30,7 +27,7 @@ _WHOLE_MAX: Final = 1e17
 _NOT_IN_A_LINE: Final = bytes.maketrans(b"\r\n\0", b"   ")
 _json: Final = msgspec.json.Encoder()
 _BULK_HEADERS: Final = tuple([b"$%d\r\n" % size for size in range(1_024)])
-"""Of short strings. Looking one up is cheaper than formatting it."""
+"""Precomputed headers of short bulk strings. A lookup is cheaper than formatting."""
 
 
 def null(resp3: bool) -> bytes:
@@ -55,7 +52,7 @@ def bulks(bodies: list[bytes]) -> bytes:
 
 
 def fields(items: list[tuple[bytes, bytes]], resp3: bool) -> bytes:
-    """A map of bulk strings."""
+    """Encode a map of bulk strings."""
     body = b"".join(
         [b"%b%b\r\n%b%b\r\n" % (bulk_header(name), name, bulk_header(value), value) for name, value in items]
     )
@@ -63,12 +60,13 @@ def fields(items: list[tuple[bytes, bytes]], resp3: bool) -> bytes:
 
 
 def time(unix_ms: int) -> bytes:
-    """Seconds and microseconds, as TIME replies."""
+    """Encode a time as the command TIME does, in seconds and microseconds."""
     return bulks([b"%d" % (unix_ms // 1000), b"%d" % (unix_ms % 1000 * 1000)])
 
 
 def check_size(parts: Sequence[bytes | None]) -> None:
-    """Raise `CallerError` if a reply of these parts would be too large. One value may be among them many times."""
+    """Raise `CallerError` if a reply with these parts would be too large. A command can name one large value many
+    times."""
     check_total(sum([len(part) for part in parts if part is not None]))
 
 
@@ -83,12 +81,12 @@ def integer(number: int) -> bytes:
 
 
 def null_array(resp3: bool) -> bytes:
-    """What Redis replies where there would be an array."""
+    """Encode the null that Redis sends in place of an array."""
     return _NULL_RESP3 if resp3 else _NULL_ARRAY_RESP2
 
 
 def number_text(number: float) -> bytes:
-    """As short as possible; a whole number has no fraction."""
+    """Format a number in its shortest form, without a fraction if it is whole."""
     if number.is_integer() and abs(number) < _WHOLE_MAX:
         return b"%d" % number
     return repr(number).encode()
@@ -99,25 +97,25 @@ def double(number: float, resp3: bool) -> bytes:
 
 
 def array(encoded: Iterable[bytes]) -> bytes:
-    """An array of elements that are encoded already."""
+    """Join encoded elements into an array."""
     elements = list(encoded)
     return b"*%d\r\n%b" % (len(elements), b"".join(elements))
 
 
 def members(encoded: Iterable[bytes], resp3: bool) -> bytes:
-    """A set of elements that are encoded already."""
+    """Join encoded elements into a set, which is an array in RESP2."""
     body = array(encoded)
     return b"~" + body[1:] if resp3 else body
 
 
 def pairs(encoded: Iterable[bytes], resp3: bool) -> bytes:
-    """A map of names and values, in turn, that are encoded already."""
+    """Join alternating encoded names and values into a map, which is an array in RESP2."""
     elements = list(encoded)
     return b"%%%d\r\n%b" % (len(elements) // 2, b"".join(elements)) if resp3 else array(elements)
 
 
 def push(encoded_array: bytes) -> bytes:
-    """The same elements as a push of RESP3."""
+    """Turn an encoded array into a RESP3 push message."""
     return b">" + encoded_array[1:]
 
 
@@ -145,32 +143,33 @@ def _encode_map(mapping: Mapping[Any, Any], resp3: bool) -> bytes:
 
 
 def json(document: Any) -> bytes:
-    """A bulk string with the JSON of `document` (anything that msgspec encodes)."""
+    """Encode `document` as JSON in a bulk string."""
     return bulk(_json.encode(document))
 
 
 def error(code: str, message: str) -> bytes:
-    """An error reply: one line, of bounded length, whatever the message quotes."""
+    """Encode an error as a single line of bounded length, whatever user input the message quotes."""
     line = f"{code} {message}".encode(errors="replace").translate(_NOT_IN_A_LINE)
     return b"-%b\r\n" % line[:ERROR_REPLY_BYTES_MAX]
 
 
 def shown(name: bytes) -> str:
-    """A command's name as errors quote it."""
+    """Shorten and decode a client's argument, for quoting in an error."""
     return name[:_NAME_BYTES_SHOWN].decode("latin-1")
 
 
 def caller_error(problem: Exception) -> bytes:
-    """What the caller did wrong, as `-ERR`."""
+    """Encode the client's mistake as an `ERR` reply."""
     return error("ERR", str(problem))
 
 
 _WRONG_TYPE: Final = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n"
-"""Some clients compare the text with that of Redis."""
+"""This must be Redis's exact text, because some clients compare it."""
 
 
 def failure(result: Failure) -> bytes:
-    """The first word tells what became of the request. UNKNOWN: it may be done. All others: it is not."""
+    """Encode a failure. The code UNKNOWN means that the request may have been done, and all other codes that it was
+    not."""
     message = result.message
     if result.missing:
         message = f"{message} (no answer from {', '.join(result.missing)})"
@@ -188,7 +187,8 @@ def failure(result: Failure) -> bytes:
 
 
 def _with_taken(line: bytes, taken: tuple[bytes, ...]) -> bytes:
-    """The data is never shortened: this may be its only copy."""
+    """Append the data that a pop may have removed to its error. It is never shortened, since it may be the only
+    copy."""
     if not taken:
         return line
     return b"%b; taken=%b\r\n" % (line[:-2], ",".join([quote_from_bytes(one, "") for one in taken]).encode())

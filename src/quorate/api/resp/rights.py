@@ -1,15 +1,13 @@
-"""Which rights each command needs, and the one check of them: `check_rights`.
+"""The rights that each command needs, and `check_rights`, which enforces them.
 
-`RespConnection.start` is the only caller of handlers, and it checks the rights first. So the check does not depend on
-the connection's state or on its table of commands. Code that acts on a command before it starts (queuing it, reading
-its keys for a script) or long after (a blocked pop) calls the same check again.
+`RespConnection.start` checks the rights before it calls any handler. Code that acts on a command earlier (queuing it,
+reading its keys for a script) or much later (a blocked pop) checks them again.
 
-A command on keys needs the right to read or to write the bucket of every key, as its flags say. `SOURCES` lists the
-keys that a writing command only reads. All other commands need what `NEEDS` says. A command that is missing there needs
-an admin, and fails a test.
+A command on keys needs the right to read or write the bucket of each key, according to its flags. `SOURCES` lists the
+keys that a write command only reads. All other commands are listed in `NEEDS`. One that is missing there needs an
+admin, and fails a test.
 
-A command is refused before it does anything, so the reply does not depend on what a bucket holds. Refusals and
-operators' actions go to the audit log.
+A command is denied before it does anything, so the reply reveals nothing about the data.
 """
 
 from __future__ import annotations
@@ -37,18 +35,18 @@ ARGUMENTS_SHOWN: Final = 8
 
 
 Buckets = tuple[Need, list[bytes]]
-"""To READ or to WRITE all of these."""
+"""A right, READ or WRITE, and the buckets for which it is needed."""
 NeedOf = Callable[[list[bytes]], Need | bytes | Buckets | list[Buckets]]
-"""The need of a command with these arguments; bytes: the right to read this bucket."""
+"""Computes the rights that a command needs from its arguments. A result of type bytes is a bucket to be read."""
 
 
 def _second(actions: dict[bytes, Need], otherwise: Need) -> NeedOf:
-    """By the first argument after the name."""
+    """Choose the required right by the subcommand."""
     return lambda arguments: actions.get(arguments[1].upper(), otherwise)
 
 
 def _reading(kind: int) -> NeedOf:
-    """To subscribe to channels, which belong to buckets as keys do."""
+    """Require the right to read the bucket of each channel. Channels belong to buckets as keys do."""
     return lambda arguments: (Need.READ, [bucket_of(kind, name) for name in arguments[1:]])
 
 
@@ -69,40 +67,41 @@ def _scanning(arguments: list[bytes]) -> Need | bytes:
 
 
 NEEDS: Final[dict[str, Need | NeedOf]] = {
-    # The connection, and what clients route by.
+    # Commands on the connection, and those that cluster clients need for routing.
     **dict.fromkeys(("hello", "auth", "quit", "reset", "ping", "echo", "select", "acl", "http"), Need.NOTHING),
-    **dict.fromkeys(("multi", "exec", "discard", "unwatch"), Need.NOTHING),  # Each queued command has its own.
-    "script": Need.NOTHING,  # As with transactions, each command of a script does. See also `check_rights`.
+    # Each queued command is checked separately.
+    **dict.fromkeys(("multi", "exec", "discard", "unwatch"), Need.NOTHING),
+    "script": Need.NOTHING,  # Each command of a script is checked separately.
     **dict.fromkeys(("readonly", "readwrite", "asking", "command", "info", "time"), Need.NOTHING),
     **dict.fromkeys(("cluster", "kv.cluster", "kv.ring"), Need.NOTHING),
     "client": _second({b"LIST": Need.ADMIN}, Need.NOTHING),
     # Channels.
     **dict.fromkeys(("unsubscribe", "punsubscribe", "sunsubscribe"), Need.NOTHING),
-    "pubsub": Need.NOTHING,  # It shows the channels that the user may read.
+    "pubsub": Need.NOTHING,  # It shows only the channels that the user may read.
     "subscribe": _reading(CHANNEL),
     "ssubscribe": _reading(SHARDED),
     "psubscribe": _reading(PATTERN),
     "publish": _writing,
     "spublish": _writing,
     # Buckets.
-    "kv.buckets": Need.NOTHING,  # It lists those that the user may read.
+    "kv.buckets": Need.NOTHING,  # It lists only the buckets that the user may read.
     "kv.bucket": lambda arguments: arguments[1] if len(arguments) == 2 else Need.ACTION,
     "kv.defaults": lambda arguments: Need.NOTHING if len(arguments) == 1 else Need.ACTION,
-    "kv.sizes": Need.NOTHING,  # It lists those that the user may read.
+    "kv.sizes": Need.NOTHING,  # It lists only the buckets that the user may read.
     **dict.fromkeys(("kv.drop", "kv.swap"), Need.ACTION),
     "kv.index": lambda arguments: arguments[2] if arguments[1].upper() == b"LIST" else Need.ACTION,
     **dict.fromkeys(("kv.query", "kv.changes"), lambda arguments: arguments[1]),
     "kv.feed": Need.ACTION,
     "kv.transact": _transacting,
     **dict.fromkeys(("kv.keys", "kv.snapshot"), lambda arguments: arguments[1]),
-    # Of all buckets, they go by the rights of the user themselves.
+    # Commands on all keys skip the buckets that the user has no right to.
     "scan": _scanning,
     "keys": lambda arguments: KeyPattern(arguments[1]).bucket or Need.NOTHING,
     **dict.fromkeys(("dbsize", "randomkey", "flushdb", "flushall"), Need.NOTHING),
-    # What operators look at.
+    # Reports for operators.
     **dict.fromkeys(("kv.status", "kv.staleness", "kv.transfers", "kv.members", "kv.users"), Need.ADMIN),
     **dict.fromkeys(("slowlog", "kv.top"), Need.ADMIN),  # They show the keys and values of all users.
-    # What operators do.
+    # Operators' actions.
     **dict.fromkeys(("kv.plan", "kv.commit", "kv.abort", "kv.force", "kv.user"), Need.ACTION),
     "config": _second({b"SET": Need.ACTION}, Need.ADMIN),
     "kv.secret": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
@@ -112,20 +111,20 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     "kv.backup": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
     "kv.restore": _second(dict.fromkeys((b"STAGED", b"RECORDS", b"ROWS", b"CHECK"), Need.ADMIN), Need.ACTION),
 }
-"""By the command's name."""
+"""The rights that each command without key arguments needs."""
 SOURCES: Final[dict[str, slice]] = {
     "copy": slice(0, 1),
     **dict.fromkeys(("sinterstore", "sunionstore", "sdiffstore", "pfmerge", "bitop"), slice(1, None)),
     **dict.fromkeys(("zinterstore", "zunionstore", "zdiffstore", "zrangestore"), slice(1, None)),
 }
-"""The keys that a writing command only reads. RENAME, SMOVE and LMOVE change their source, so they are not listed."""
+"""The keys that a write command only reads. RENAME, SMOVE and LMOVE change their source, so they are not listed."""
 _ON_DATABASE: Final = {
     **dict.fromkeys(("scan", "keys", "dbsize", "randomkey", "kv.transact"), Need.READ),
     "flushdb": Need.WRITE,
 }
-"""What these need of the bucket of a database other than 0. The session checks each write of KV.TRANSACT."""
+"""In databases 1 to 15, these commands need this right to the database's bucket."""
 SHOWN_OF: Final = {"kv.user": 4}
-"""Arguments that the audit log shows, where others are secret."""
+"""How many arguments the audit log shows of commands whose further arguments are secret."""
 
 
 def check_rights(connection: RespConnection, account: Account, command: Command, arguments: list[bytes]) -> bytes:
@@ -133,7 +132,7 @@ def check_rights(connection: RespConnection, account: Account, command: Command,
 
     The number of arguments must be valid. Raises `CallerError` if they are too malformed to name a bucket.
     """
-    if command.last_key == 1 and not connection.database:  # Commonly one key, in a bucket that was allowed before.
+    if command.last_key == 1 and not connection.database:  # Fast path: one key, in a bucket that was allowed before.
         name = arguments[1]
         colon = name.find(b":")
         allowed = account.readable if command.kind == READS else account.writable
@@ -184,7 +183,7 @@ def _refuse(connection: RespConnection, account: Account, command: Command, text
 
 
 def audited(commands: dict[bytes, Command]) -> dict[bytes, Command]:
-    """The same commands, but operators' actions write to the audit log."""
+    """Wrap the handlers of operators' actions, so that they write to the audit log."""
     return {name: _logged(command) for name, command in commands.items()}
 
 
@@ -226,10 +225,10 @@ def _act(command: Command, connection: RespConnection, arguments: list[bytes]) -
 
 
 def _shown_of(command: Command, connection: RespConnection, arguments: list[bytes]) -> int:
-    """How many arguments the audit log shows. Of CONFIG SET, no value of a setting that is unknown here: it may be a
-    password, as with Redis's `requirepass`."""
+    """Return how many arguments the audit log shows. It hides the value of an unknown setting in CONFIG SET, which may
+    be a password."""
     if command.name == "kv.user" and not b"".join(arguments[3:4]).startswith(b"{"):
-        return 3  # What follows the name is no change of rights, so it may be a password.
+        return 3  # The next argument is not JSON, so it may be a password.
     if command.name != "config":
         return SHOWN_OF.get(command.name, ARGUMENTS_SHOWN)
     known = connection.server.settings()

@@ -1,18 +1,11 @@
-"""Positions of SCAN, HSCAN, SSCAN and ZSCAN. Redis's cursors are integers and ours are text, so nodes remember which
-integer stands for which position.
+"""Maps the integer cursors of SCAN, HSCAN, SSCAN and ZSCAN to positions. A position contains a key, so it does not fit
+into the 64 bits that clients allow for a cursor.
 
-A load balancer may send each page to another node. So a node sends each new position to the others, best effort, on a
-channel that clients cannot use. A node that lacks a position asks the others for it, and waits a moment.
+A load balancer may send each page to another node. So a node publishes each new position to the others, best effort, on
+a reserved channel. A node that lacks a position requests it, and waits briefly.
 
-A node keeps a bounded number of its own positions, and as many of other nodes. The least recently used one is dropped
-first. A scan takes two places however many pages it has: a client that comes with a cursor has no use for the one
-before.
-
-A position contains a name, so it is valid only for the user who got it, and for what that user scans. Its number is
-random, so that it does not reveal how many scans there are.
-
-Rejected: packing the position into the integer. Clients in typed languages read cursors as 64 bits, and a position is a
-partition and a key.
+A node keeps a bounded number of positions, two per scan, and evicts the least recently used. A cursor is random, and
+valid only for the user and the scan that it was made for.
 """
 
 from __future__ import annotations
@@ -27,9 +20,9 @@ from quorate.data.session import Session
 from quorate.node.store import Store
 
 _NUMBER_BITS: Final = 53
-"""JavaScript clients read no larger integers."""
+"""JavaScript clients cannot represent larger integers exactly."""
 _WAITS_MS: Final = (1, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512)
-"""Between looks for a position that another node may be sending."""
+"""The pauses between checks for a position that was requested from other nodes."""
 
 CURSOR_MAX: Final = (1 << 63) - 1
 CURSOR_CHANNEL: Final = b"\0cursor"
@@ -38,26 +31,26 @@ CURSOR_CHANNEL: Final = b"\0cursor"
 class _Position(msgspec.Struct, frozen=True, array_like=True):
     number: int
     text: str = ""
-    """Empty in a message that asks for the position."""
+    """The position. Empty in a message that requests it."""
     before: int = 0
-    """The number of the page before."""
+    """The cursor of the previous page."""
     user: str = ""
     subject: bytes = b""
-    """What is scanned."""
+    """Identifies the scanned database or collection."""
 
 
 class ScanCursors:
-    """A map from integers to cursors. 0 is Redis's beginning and end, and stands for the empty text."""
+    """Maps cursors to positions. As in Redis, the cursor 0 begins and ends a scan."""
 
     def __init__(self, store: Store, cursors_max: int) -> None:
         self._store = store
         self._cursors_max = cursors_max
         self._own: dict[int, _Position] = {}
-        """The least recently used first."""
+        """The positions of this node's clients, least recently used first."""
         self._foreign: dict[int, _Position] = {}
 
     def number_of(self, session: Session, subject: bytes, text: str, before: int) -> int:
-        """Remember the position to which the page `before` has led; 0 if it is the end."""
+        """Store the position `text`, which follows the cursor `before`, and return its cursor. Returns 0 at the end."""
         number = 0
         if not text:
             return number
@@ -69,7 +62,7 @@ class ScanCursors:
         return number
 
     async def text_of(self, session: Session, subject: bytes, number: int) -> str:
-        """The position, which stays remembered because a client may ask again. Raises `CallerError`."""
+        """Return the position of a cursor. It stays stored, since a client may repeat a page. Raises `CallerError`."""
         if number == 0:
             return ""
         found = self._find(number)
@@ -114,7 +107,7 @@ class ScanCursors:
             del positions[next(iter(positions))]
 
     def _send(self, position: _Position) -> bool:
-        """False if no other node could use it."""
+        """Publish a position or a request to the other nodes. Returns False if there are none."""
         store = self._store
         shares = len(store.ring().members) > 1
         if shares:

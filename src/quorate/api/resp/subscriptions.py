@@ -1,10 +1,9 @@
-"""Who has subscribed to which channels on this node, and how messages reach them.
+"""Tracks the subscriptions on this node, and delivers published messages to them.
 
-A message is a reply of its own among those of a connection, so it comes after the confirmation of the subscription, and
-after what the client has asked before. It never stands between the elements of an array: while a connection runs a
-transaction, its messages wait.
+A message is queued among its connection's replies, so it follows the confirmation of the subscription. While a
+connection is producing the reply to EXEC, its messages wait, so that they do not land inside that array.
 
-A subscriber that does not read is disconnected, as in Redis: it has missed messages in any case, and notices.
+As in Redis, a subscriber that falls too far behind is disconnected.
 """
 
 from __future__ import annotations
@@ -33,17 +32,17 @@ _MESSAGES: Final = (b"message", b"pmessage", b"smessage")
 
 
 def readable(account: Account, kind: int, name: bytes) -> bool:
-    """May this user receive the messages of a channel, or of all channels that match a pattern?"""
+    """True if the user may receive the messages of a channel, or of all channels that match a pattern."""
     return account.everything or account.reads(bucket_of(kind, name))
 
 
 def bucket_of(kind: int, name: bytes) -> bytes:
-    """Channels belong to buckets as keys do. `*`: the pattern matches channels of several. Raises `CallerError`."""
+    """Return the bucket that a channel belongs to, or `*` for a pattern that spans several. Raises `CallerError`."""
     if kind == PATTERN:
         prefix = literal_prefix(name)
         if prefix != name and b":" not in prefix:
             return ANY.encode()
-        name = prefix  # Without escapes, as in the names that match.
+        name = prefix  # The prefix has its escapes removed, like the channels that match it.
     return split_name(name)[0]
 
 
@@ -55,14 +54,14 @@ class Subscriber:
     def __init__(self, connection: RespConnection) -> None:
         self.connection = connection
         self.names: tuple[dict[bytes, None], ...] = ({}, {}, {})
-        """By kind."""
+        """The client's channels, patterns and sharded channels, indexed by kind."""
         self._late: list[bytes] = []
-        """Messages that came while a transaction ran."""
+        """Messages that arrived during the reply to EXEC."""
         self._late_bytes = 0
         keep_alive(connection.transport)
 
     def count(self, kind: int) -> int:
-        """What the confirmation of a subscription says."""
+        """Return the number of subscriptions that a confirmation of this kind reports."""
         channels, patterns, sharded = self.names
         return len(sharded) if kind == SHARDED else len(channels) + len(patterns)
 
@@ -71,7 +70,7 @@ class Subscriber:
         return sum(map(len, self.names))
 
     def push(self, body: bytes) -> bool:
-        """Send a message. False: too many others wait, and the client is disconnected."""
+        """Send a message. If the client is too far behind, disconnect it instead, and return False."""
         connection = self.connection
         if connection.waiting_bytes() + self._late_bytes > limits.SUBSCRIBER_BYTES_MAX:
             connection.pending.clear()
@@ -85,35 +84,35 @@ class Subscriber:
         return True
 
     def send_late(self) -> None:
-        """Send the messages that have waited, if they can be sent now."""
+        """Send the messages that were held back, once the reply to EXEC is complete."""
         if self._late and not self.connection.in_array:
             late, self._late, self._late_bytes = self._late, [], 0
             for body in late:
                 self.connection.reply(body)
 
     def may_stay(self, account: Account) -> bool:
-        """Does a user with these rights still have one to each subscription?"""
+        """True if `account` has the right to all of this client's subscriptions."""
         return all(readable(account, kind, name) for kind, names in enumerate(self.names) for name in names)
 
 
 class Subscriptions:
-    """Of all connections of one node."""
+    """The subscriptions of all connections of one node."""
 
     def __init__(self) -> None:
         self.subscribers: tuple[dict[bytes, dict[Subscriber, None]], ...] = ({}, {}, {})
-        """By kind, and by the channel or pattern."""
+        """The subscribers of each channel or pattern, indexed by kind."""
         self._prefixes: dict[bytes, bytes] = {}
-        """Pattern → what its channels begin with."""
+        """The literal prefix of each pattern."""
         self._globs: dict[bytes, Glob] = {}
-        """A pattern is compiled when a channel first has its prefix, since one command may bring thousands."""
+        """Compiled patterns. They are compiled on first use, since one command may subscribe to thousands."""
         self._held_bytes = 0
         self.to_keyspace = 0
         """How many subscriptions are to keyspace notifications."""
         self.notifying = False
-        """True while `notifications` reads the change feeds for them."""
+        """True while `notifications` is following the change feeds."""
 
     def check_room(self, subscriber: Subscriber, kind: int, names: list[bytes]) -> None:
-        """Raise `CallerError` unless there is room for subscriptions to all of these."""
+        """Raise `CallerError` if subscribing to these channels would exceed a limit."""
         new = [name for name in set(names) if name not in subscriber.names[kind]]
         for name in new:
             check_channel(name)
@@ -153,8 +152,8 @@ class Subscriptions:
                 self.remove(subscriber, kind, name)
 
     def deliver(self, channel: bytes, message: bytes, sharded: bool, about: bytes = b"") -> int:
-        """Send a message to the subscribers on this node: to how many? They must be allowed to read the bucket that it
-        is `about`, if there is one."""
+        """Send a message to the subscribers on this node, and return their number. If it is `about` a bucket, only
+        those that may read the bucket get it."""
         kind = SHARDED if sharded else CHANNEL
         received = self._push(kind, channel, [channel, message], about)
         if not sharded:

@@ -1,20 +1,13 @@
-"""The ring, as a Redis Cluster client is to see it: ranges of slots, each with one coordinator and no replicas.
+"""Presents the ring to Redis Cluster clients as ranges of slots, each with one master and no replicas.
 
-The coordinator of a partition is the first member of its preference list that this node can reach, so clients that
-refresh their slots route around a dead node. Replicas are never listed: some clients fix a node's role the first time
-they see it, and would send it no writes once it has become a coordinator.
+A partition's master is the first reachable member of its preference list, so clients that refresh their slots route
+around a dead node. Replicas are never listed, because some clients remember a node's first role for ever.
 
-While a change of membership is under way, the ring here is the side that is read: who joins is not in it before it
-serves reads, and who leaves is not in it any more once others do.
+During a membership change, the view uses the ring that serves reads. With several regions, it has only the members of
+this node's region.
 
-If there are several regions, only the members of this node's own are in it. A client that learns the slots from a node
-in its region so keeps to that region.
-
-The view is made again only when the ring, the default bucket's n or the reachability of a member has changed. Buckets
-with another n begin their preference lists with the same members, so they share these coordinators.
-
-Rejected: answering MOVED for a key of another coordinator. Any node answers for any key; a redirect would cost a round
-trip and could loop while nodes disagree about who is reachable.
+Nodes never reply MOVED, since any node serves any key, and redirects could loop while nodes disagree about which are
+reachable.
 """
 
 from __future__ import annotations
@@ -36,15 +29,15 @@ _NODE_ID_DIGITS = 40
 class SlotRange(msgspec.Struct, frozen=True):
     first: int
     last: int
-    """Inclusive."""
+    """The last slot of the range, inclusive."""
     coordinator: Member
 
 
 class View(msgspec.Struct, frozen=True):
     ring: Ring
-    """The side that is read, without other regions."""
+    """The ring that serves reads, restricted to this region."""
     ranges: list[SlotRange]
-    """In order, covering all slots, neighbours with different coordinators."""
+    """Sorted ranges that cover all slots. Adjacent ranges have different coordinators."""
     reachable: frozenset[int]
 
     def ranges_of(self, member: int) -> list[SlotRange]:
@@ -52,7 +45,7 @@ class View(msgspec.Struct, frozen=True):
 
 
 class Topology:
-    """The slot map of `store`'s ring."""
+    """Computes and caches the slot map of a store's ring."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -61,7 +54,8 @@ class Topology:
         self._lists: tuple[int, PreferenceLists] | None = None
 
     def view(self) -> View:
-        """The current view; the very same object as long as nothing has changed."""
+        """Return the current view. It is rebuilt only when the ring, the default n or a member's reachability
+        changes."""
         store = self._store
         ring = read_ring(store.ring())
         ring = in_region(ring, region_of(ring, store.self_number()))
@@ -92,5 +86,5 @@ class Topology:
 
 
 def node_id(member: Member | Departed) -> str:
-    """A Redis node id, 40 hexadecimal digits, that is the member's own id in front."""
+    """Pad a member's id to the 40 hexadecimal digits of a Redis node id."""
     return member.id.ljust(_NODE_ID_DIGITS, "0")[:_NODE_ID_DIGITS]

@@ -21,7 +21,11 @@ if TYPE_CHECKING:
 
 
 def run_in_order(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
-    """Run a command when the earlier ones on its keys allow it."""
+    """Run a command once the earlier commands on its keys allow it.
+
+    A request's time limit begins when it starts. So large commands count as several requests, and the connection starts
+    only as much work as the node can finish in time.
+    """
     ticket = command.ticket(connection, arguments)
     ticket.account = connection.account
     connection.runs_alone = ticket.runs_alone
@@ -31,7 +35,7 @@ def run_in_order(connection: RespConnection, command: Command, arguments: list[b
         ticket.more_requests = min(len(ticket.names), limits.FAN_OUT_REQUESTS_MAX) - 1
     elif not ticket.runs_alone:
         ticket.more_requests = len(arguments) // limits.PIPELINE_REQUEST_ARGUMENTS
-        if ticket.members:  # Such commands start together, and their coordinator does them one after the other.
+        if ticket.members:  # Such commands start together, but their coordinator applies them one by one.
             ticket.more_requests += _size_of(arguments) // limits.PIPELINE_REQUEST_BYTES
     connection.in_flight += ticket.more_requests
     if connection.key_order.enter(ticket):
@@ -42,7 +46,7 @@ def run_in_order(connection: RespConnection, command: Command, arguments: list[b
 
 
 def finish(connection: RespConnection, ticket: Ticket, body: bytes) -> None:
-    """A command on keys has got its reply: start those that waited for it."""
+    """Release a finished command's keys and memory, and start the commands that waited for it."""
     connection.held_bytes -= ticket.held_bytes
     connection.in_flight -= ticket.more_requests
     if ticket.place is not None:
@@ -51,7 +55,7 @@ def finish(connection: RespConnection, ticket: Ticket, body: bytes) -> None:
     while replaced is not None:
         assert replaced.place is not None, "it has waited"
         connection.held_bytes -= replaced.held_bytes
-        connection.in_flight += 1  # It never ran.
+        connection.in_flight += 1  # `fill` decrements this, but the replaced command was never counted.
         replaced.place.fill(body)
         replaced = replaced.replaced
     connection.key_order.leave(ticket)
@@ -76,8 +80,8 @@ def _started(connection: RespConnection, ticket: Ticket, pending: PendingReply) 
 
 
 def _hold_back(connection: RespConnection, ticket: Ticket, command: Command, arguments: list[bytes]) -> None:
-    """Start a command when those before it on its keys are answered; its reply keeps its place. It runs with the
-    current rights of the user who sent it, even if another user has logged in since."""
+    """Reserve the reply's place for a command that must wait. It later runs as the user who sent it, even if another
+    has logged in since."""
     clock = connection.server.clock
     arrived_ms = clock.monotonic_ms()
     sender = connection.login
@@ -85,7 +89,7 @@ def _hold_back(connection: RespConnection, ticket: Ticket, command: Command, arg
     ticket.held_bytes += size
     connection.held_bytes += size
     place = ticket.place = connection.pending_reply()
-    connection.in_flight -= 1  # Not yet.
+    connection.in_flight -= 1  # A waiting command has no request in flight.
 
     def start() -> None:
         now_ms = clock.monotonic_ms()
@@ -94,7 +98,7 @@ def _hold_back(connection: RespConnection, ticket: Ticket, command: Command, arg
         login, account = connection.login, connection.account
         connection.login, connection.account = sender, connection.server.logins.rights_of(sender)
         if now_ms - max(arrived_ms, connection.moved_up_ms) < limits.REQUEST_TIMEOUT_MAX_MS:
-            connection.moved_up_ms = now_ms  # A long queue is no reason to give up while it moves.
+            connection.moved_up_ms = now_ms  # A long queue does not time out as long as it advances.
             connection.start(command, arguments)
         else:
             connection.reply(replies.failure(Failure("overloaded", TOO_LATE)))

@@ -16,7 +16,7 @@ from quorate.dynamo.versions.record_types import Elements
 
 V = TypeVar("V")
 ReadEarlier = Mapping[Key, list[Elements]]
-"""The members of some keys, in parts."""
+"""The members of keys that have been read already, in chunks."""
 NONE_READ: Final[ReadEarlier] = {}
 
 
@@ -27,7 +27,7 @@ class Operator(Enum):
 
 
 class _Fold(Generic[V]):
-    """The result up to the key at `place`."""
+    """Accumulates the result, one key after another. `place` is the index of the current key."""
 
     def __init__(
         self, operator: Operator, convert: Callable[[int, Elements], dict[bytes, V]], aggregate: Callable[[V, V], V]
@@ -38,11 +38,11 @@ class _Fold(Generic[V]):
         self.place = 0
         self.result: dict[bytes, V] = {}
         self.unmatched: dict[bytes, V] = {}
-        """Of an intersection: members of all earlier keys that the present key has not shown yet."""
+        """During an intersection, the members of all earlier keys that have not been found in the current key yet."""
         self.since_pause = 0
 
     def take(self, part: Elements) -> None:
-        """Combine some members of the present key."""
+        """Combine a chunk of the current key's members with the result."""
         result, unmatched, aggregate = self.result, self.unmatched, self._aggregate
         new = self._convert(self.place, part)
         self.since_pause += len(part)
@@ -66,7 +66,7 @@ async def combined(
     aggregate: Callable[[V, V], V],
     earlier: ReadEarlier = NONE_READ,
 ) -> list[tuple[bytes, V]]:
-    """Combine the keys from the first to the last. `convert` gets the place of a key, and some of its elements."""
+    """Combine the keys from first to last. `convert` maps a key's index and a chunk of its members to their values."""
     fold = _Fold(operator, convert, aggregate)
     unread = [key for key in keys if key not in earlier]
     found = dict(zip(unread, await elements.get_all(session, unread, kinds), strict=True))
@@ -98,8 +98,8 @@ async def store(
 ) -> int:
     """Run `body`, which combines `keys` and replaces the target.
 
-    If the target is a register and one of the `keys`, it must be read and written in one transaction. Keys that a
-    transaction cannot hold are then read first.
+    A `conflicts=none` target that is also a source must be read and written in one transaction. Sources in
+    always-writable buckets cannot join that transaction, so they are read first.
     """
     outside = [key for key in dict.fromkeys(keys) if not session.is_register(key)]
     if not outside or target in outside or target not in keys:
@@ -117,7 +117,7 @@ async def _in_parts(session: Session, keys: Sequence[Key], results: Sequence[Get
 
 
 class InPlace(Generic[V]):
-    """A combination whose target is one of its `keys` (`in_place`). `V`: the value of a member."""
+    """A combination whose target is one of its `keys` (see `in_place`). `V` is the type of a member's value."""
 
     def __init__(self, session: Session, target: Key, keys: Sequence[Key], operator: Operator) -> None:
         require_lasting_kind(session.store, keys)
@@ -128,19 +128,19 @@ class InPlace(Generic[V]):
         self.operator = operator
 
     async def of_others(self, operator: Operator) -> list[tuple[bytes, V]]:
-        """The combination of all keys but the target."""
+        """Combine all keys except the target."""
         raise NotImplementedError
 
     async def of_all(self, earlier: ReadEarlier) -> list[elements.Member]:
-        """The result of the command."""
+        """Combine all keys, which gives the result of the command."""
         raise NotImplementedError
 
     def merge(self, edit: in_place.Edit, member: bytes, own: Elements, value: V) -> None:
-        """Change a member of the result that has this `value` in the other keys, and these elements in the target."""
+        """Add the change for a member that has `value` in the other keys, and the versions `own` in the target."""
         raise NotImplementedError
 
     def keep(self, edit: in_place.Edit, member: bytes) -> None:
-        """Change a member of the result that only the target has."""
+        """Add the change, if any, for a member that only the target has."""
 
     async def edit(self, found: GetResult) -> in_place.Edit | None:
         if self.operator is Operator.DIFFERENCE and self.target in self.keys[1:]:
@@ -173,7 +173,7 @@ class InPlace(Generic[V]):
 
 
 async def _drain(session: Session, held: dict[bytes, V], take: Callable[[list[tuple[bytes, V]]], None]) -> None:
-    """Empty `held`, the last item first."""
+    """Empty `held` into `take` in steps, last item first."""
     while held:
         take([held.popitem() for _ in range(min(len(held), slices.ITEMS_PER_TURN))])
         if held:
@@ -183,7 +183,7 @@ async def _drain(session: Session, held: dict[bytes, V], take: Callable[[list[tu
 async def of_names(
     session: Session, keys: Sequence[Key], kinds: bytes, operator: Operator, earlier: ReadEarlier = NONE_READ
 ) -> list[bytes]:
-    """As `combined`, without values."""
+    """Combine the keys like `combined`, but return only the members' names."""
 
     def names_in(_: int, part: Elements) -> dict[bytes, None]:
         return {element.name[1:]: None for element in part}
@@ -193,5 +193,5 @@ async def of_names(
 
 
 async def count_common(session: Session, keys: Sequence[Key], kinds: bytes) -> int:
-    """The number of members that all these collections have."""
+    """Count the members that all these collections have."""
     return sum(await slices.converted(session, await of_names(session, keys, kinds, Operator.INTERSECTION), len))

@@ -21,19 +21,19 @@ from quorate.dynamo.quorum.requests import PutRequest
 
 BITS_NEED: Final = ("changes of bits need", "one client's bit could overwrite another's")
 _CHUNK_BYTES: Final = 1 << 20
-"""Counted between two pauses."""
+"""How many bytes are scanned between two pauses."""
 FIELDS_PER_TURN: Final = 1_024
 
 
 class Span(NamedTuple):
-    """A part of a string. Both ends are included, and negative ones count from the end."""
+    """A range of a string, in bytes or bits. Both ends are inclusive, and negative ones count from the end."""
 
     first: int = 0
     last: int = -1
     in_bits: bool = False
 
     def bits(self, size: int) -> range:
-        """Its bits in a string of `size` bytes."""
+        """Return the bit positions of this range in a string of `size` bytes."""
         unit = 1 if self.in_bits else 8
         length = 8 * size // unit
         first, last = [max(0, at + length if at < 0 else at) for at in (self.first, self.last)]
@@ -41,7 +41,7 @@ class Span(NamedTuple):
 
 
 class Field(NamedTuple):
-    """An operation on the integer in `width` bits from `offset` on."""
+    """A BITFIELD operation on the integer of `width` bits at `offset`."""
 
     action: Literal["get", "set", "add"]
     offset: int
@@ -56,18 +56,18 @@ class Field(NamedTuple):
 
 
 def _read(value: bytes | bytearray, offset: int, width: int) -> int:
-    """Bits after the end of the value are 0."""
+    """Read `width` bits at `offset` as an unsigned integer. Bits beyond the end of the value are 0."""
     begin, end = offset // 8, (offset + width + 7) // 8
     return int.from_bytes(value[begin:end].ljust(end - begin, b"\0")) >> -(offset + width) % 8 & (1 << width) - 1
 
 
 def _chunks(bits: range) -> list[tuple[int, int]]:
-    """(offset, width) of each part."""
+    """Split a range of bits into chunks, each an offset and a width."""
     return [(at, min(8 * _CHUNK_BYTES, bits.stop - at)) for at in bits[:: 8 * _CHUNK_BYTES]]
 
 
 async def count(session: Session, key: Key, span: Span) -> int:
-    """The number of bits that are 1."""
+    """Count the bits that are 1."""
     value = await strings.get(session, key) or b""
     total = 0
     for place, chunk in enumerate([] if span.last < span.first < 0 else _chunks(span.bits(len(value)))):
@@ -78,7 +78,7 @@ async def count(session: Session, key: Key, span: Span) -> int:
 
 
 async def position(session: Session, key: Key, bit: int, span: Span, open_ended: bool) -> int:
-    """The first bit with this value, or -1. `open_ended`: zeros follow the string."""
+    """Return the position of the first bit with this value, or -1. If `open_ended`, the string is followed by zeros."""
     value = await strings.get(session, key)
     if value is None:
         return -bit
@@ -93,7 +93,8 @@ async def position(session: Session, key: Key, bit: int, span: Span, open_ended:
 
 
 async def apply(session: Session, key: Key, fields: Sequence[Field]) -> list[int | None]:
-    """For each operation: the old number, or after "add" the new one. None: it would overflow, and has failed."""
+    """Apply BITFIELD operations. Each returns the old number, the new one for "add", or None if it failed on
+    overflow."""
     size = max([field.end_byte for field in fields if field.action != "get"], default=0)
     if not size:
         value = await strings.get(session, key) or b""
@@ -114,7 +115,7 @@ async def apply(session: Session, key: Key, fields: Sequence[Field]) -> list[int
 
 
 async def _has_buckets_lifetime(session: Session, key: Key) -> bool:
-    """True if a write changes the key's expiry, even one that leaves all bits as they are."""
+    """True if the key uses its bucket's TTL, so that even a write that changes no bit changes its expiry."""
     found = await session.get(key)
     expires = any(one.expiry_ms for one in found.siblings)
     return found.own_expiry_ms == BUCKET and (expires or bool(session.store.bucket_properties(key[0]).ttl))
@@ -150,10 +151,11 @@ def _apply(value: bytearray, field: Field) -> int | None:
 async def combine(
     session: Session, target: Key, sources: Sequence[Key], operation: Callable[[int, int], int] | None
 ) -> int:
-    """Store the AND, OR or XOR of the sources, or (None) the inverse of the only one. Returns the size in bytes."""
+    """Store the AND, OR or XOR of the sources, or the inverse of the only one if `operation` is None. Returns the
+    size."""
     if target in sources:
         require_no_conflicts(session.store, [target], *BITS_NEED)
-    # A source that is named three times counts as if it were named once.
+    # Only the parity of a repeated source matters, so each is applied once or twice.
     times = {key: 2 - count % 2 for key, count in Counter(sources).items()}
 
     async def fold(session: Session, keys: list[Key], bits: int | None, size: int) -> tuple[int | None, int]:
@@ -165,7 +167,7 @@ async def combine(
             await session.pause()
         return bits, size
 
-    # Sources that a transaction cannot hold come first, so that the target's own bits are read and written in one step.
+    # Read the sources that cannot join the transaction first, so that the target is read and written atomically.
     inside = [key for key in times if session.is_register(key) and session.is_register(target)]
     outside = await fold(session, [key for key in times if not (session.is_register(key) and inside)], None, 0)
 

@@ -12,12 +12,12 @@ from quorate.node.crdt.elements import COUNTER
 
 
 async def add(session: Session, key: Key, amount: float, expiry_ms: int = BUCKET) -> int | bytes:
-    """Returns the sum: an integer if `amount` is one, otherwise decimal text."""
+    """Add `amount` to a counter. Returns the sum: an integer if `amount` is one, and otherwise decimal text."""
     total = await elements.add(session, key, COUNTER, amount, expiry_ms=expiry_ms)
     assert isinstance(total, (int, bytes))
     return total
 
 
 def addition(key: Key, amount: int) -> PutRequest:
-    """The request that `add` sends, for callers without a session. Its only outcome is the sum."""
+    """Build the request that `add` sends, for callers without a session. Its only outcome is the sum."""
     return PutRequest(*key, changes=(Change(ADD, COUNTER, amount),))

@@ -1,7 +1,7 @@
-"""What all collections share: reading and changing elements. `node.crdt.elements` explains how elements make up a
-value.
+"""Reads and writes that all collection types share.
 
-`kind` is a type from `node.crdt.elements`, such as `HASH`. A *member* is the name of an element without that prefix.
+A collection is a sorted list of elements. An element's name is one byte for the type (`kind`, such as `HASH`), followed
+by the *member*: a hash's field, a set's member, or a list's position.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ Member = tuple[bytes, ElementValue]
 """A member and its value."""
 
 _LOOKUPS_PER_TURN: Final = 256
-"""Each may read a page of its own."""
+"""How many members are looked up between two pauses. Each lookup may read a separate page."""
 _SAMPLED_MAX: Final = COLLECTION_READ_BYTES_MAX // layout.ELEMENT_BYTES
 
 # Reading.
 
 
 def check_type(found: GetResult, kinds: bytes) -> None:
-    """The key must be absent or have one of these types. `COUNTER` stands for strings."""
+    """Raise WRONGTYPE unless the key is absent or has one of these types. `COUNTER` stands for strings."""
     if found.found and (COUNTER if found.collection is None else found.collection.elements[0].name[:1]) not in kinds:
         raise Failed(WRONG_TYPE)
 
@@ -56,9 +56,10 @@ def check_type(found: GetResult, kinds: bytes) -> None:
 async def look(
     session: Session, key: Key, kinds: bytes, reader: Callable[[Members], T], before_write: bool = False
 ) -> T:
-    """What `reader` finds in a collection. It costs what `reader` touches.
+    """Read a collection, and apply `reader` to it. Only the pages that `reader` touches are loaded.
 
-    `reader` runs again whenever pages had to be fetched, so it must have no effects, and must not keep its argument.
+    `reader` runs again whenever pages had to be fetched, so it must have no side effects, and must not keep its
+    argument.
     """
     found = await (session.get_before_write(key) if before_write else session.get(key))
     check_type(found, kinds)
@@ -66,14 +67,15 @@ async def look(
 
 
 async def members_of(session: Session, key: Key, kinds: bytes, before_write: bool = False) -> Members:
-    """For a read of several steps, each with `paged_reads.fetching`. All steps see the same version."""
+    """Open a collection for a read of several steps, each with `paged_reads.fetching`. All steps see the same
+    version."""
     found = await (session.get_before_write(key) if before_write else session.get(key))
     check_type(found, kinds)
     return paged_reads.members_in(session, key, found)
 
 
 async def read(session: Session, key: Key, kind: bytes, convert: Callable[[Elements], Iterable[T]]) -> list[T]:
-    """What `convert` makes of all elements. It gets some members at a time. Prefer `look`."""
+    """Read a whole collection, and pass it through `convert` in chunks. Prefer `look` if a part is enough."""
     found: list[T] = []
     members = await members_of(session, key, kind)
     await paged_reads.each_part(session, members, lambda part: found.extend(convert(part)))
@@ -81,7 +83,7 @@ async def read(session: Session, key: Key, kind: bytes, convert: Callable[[Eleme
 
 
 async def get_all(session: Session, keys: Sequence[Key], kinds: bytes) -> list[GetResult]:
-    """The collections of one moment, if one command may read them all."""
+    """Read several collections as of one moment, without their pages. Raises `CallerError` if they are too large."""
     results: dict[Key, GetResult] = {}
     total_bytes = 0
 
@@ -103,7 +105,7 @@ async def get_all(session: Session, keys: Sequence[Key], kinds: bytes) -> list[G
 
 
 async def read_all(session: Session, keys: Sequence[Key], kind: bytes) -> list[Elements]:
-    """The elements of each key, for a type that is never paged."""
+    """Read several whole collections of a type that is never paged."""
     return [() if one.collection is None else one.collection.elements for one in await get_all(session, keys, kind)]
 
 
@@ -114,7 +116,7 @@ async def count(session: Session, key: Key, kind: bytes) -> int:
 async def named(
     session: Session, key: Key, kind: bytes, members: Sequence[bytes], before_write: bool = False
 ) -> list[Elements]:
-    """The elements of each of these members."""
+    """Look up each of these members. The result for an absent member is empty."""
     names = [kind + member for member in members]
     if len(names) <= _LOOKUPS_PER_TURN:
         return await look(session, key, kind, lambda found: found.all_named(names), before_write)
@@ -125,7 +127,7 @@ async def named(
 async def _look_up(
     session: Session, found: Members, count: int, read: Callable[[int, int], list[Elements]]
 ) -> list[Elements]:
-    """`paged_reads.in_parts` for members that may lie far apart."""
+    """Run `read` on `count` scattered members, in steps."""
 
     def size_of_part(part: Sequence[Elements]) -> int:
         elements = [element for member in part for element in member] if isinstance(found, PagedMembers) else []
@@ -142,7 +144,8 @@ async def contains(session: Session, key: Key, kind: bytes, members: Sequence[by
 async def random_members(
     session: Session, key: Key, kind: bytes, count: int, before_write: bool = False
 ) -> list[Member]:
-    """Up to `count` different members. If `count` is negative, exactly that many, with repetitions."""
+    """Choose up to `count` distinct members at random. A negative `count` chooses exactly that many, with
+    repetitions."""
     seed, found = _seed(session), await members_of(session, key, kind, before_write)
     size = await paged_reads.fetching(session.store, partial(len, found))
     if count >= size:
@@ -152,7 +155,7 @@ async def random_members(
     if count > _SAMPLED_MAX:
         raise CallerError(TOO_MUCH)
     places = await slices.collected(session, _random_places(seed, size, count))
-    # In order, the members of one page need one read.
+    # Read in sorted order, so that each page is loaded only once.
     ordered: list[int] = await slices.in_order(session, places.copy() if count > 0 else list(dict.fromkeys(places)))
     chosen: dict[int, Member] = {}
 
@@ -170,7 +173,8 @@ def _seed(session: Session) -> float:
 
 
 def sampler(session: Session) -> Callable[[Members, int], list[Elements]]:
-    """A function that chooses as `random_members` does. It chooses the same each time, so a `look` can repeat it."""
+    """Return a function that chooses random members. It makes the same choice on every call, so `look` can repeat
+    it."""
     seed = _seed(session)
 
     def choose(members: Members, count: int) -> list[Elements]:
@@ -205,9 +209,10 @@ def _random_places(seed: float, size: int, count: int) -> Iterator[int]:
 
 
 async def page(session: Session, key: Key, kind: bytes, after: bytes, count: int) -> tuple[Elements, bytes]:
-    """The elements of `count` members that follow the name `after`, and the `after` of the next page (empty: none).
+    """Return up to `count` members that follow the name `after`, and the cursor of the next page, which is empty at the
+    end.
 
-    A member that exists from the first page to the last is found exactly once.
+    A member that exists throughout the scan is returned exactly once.
     """
 
     def reader(members: Members) -> tuple[Elements, bytes]:
@@ -219,7 +224,7 @@ async def page(session: Session, key: Key, kind: bytes, after: bytes, count: int
     return await look(session, key, kind, reader)
 
 
-# Writing. With an `expiry_ms`, a write also sets the key's lifetime.
+# Writing. With an `expiry_ms`, a write also sets the key's expiry.
 
 
 async def assign(
@@ -230,13 +235,13 @@ async def assign(
     conditions: int = ALWAYS,
     expiry_ms: int = BUCKET,
 ) -> Outcomes:
-    """For each member: `ADDED`, `CHANGED`, `UNCHANGED`, or None if the conditions are not met."""
+    """Set members. The outcome of each is `ADDED`, `CHANGED`, `UNCHANGED`, or None if the conditions are not met."""
     changes = (Change(ASSIGN, kind + member, value, conditions) for member, value in members)
     return await change(session, key, await slices.collected(session, changes), expiry_ms)
 
 
 async def remove(session: Session, key: Key, kind: bytes, members: Iterable[bytes], expiry_ms: int = BUCKET) -> int:
-    """Returns how many of the members existed."""
+    """Remove members, and return how many of them existed."""
     changes = await slices.collected(session, (Change(REMOVE, kind + member) for member in members))
     return (await change(session, key, changes, expiry_ms)).count(1)
 
@@ -244,7 +249,7 @@ async def remove(session: Session, key: Key, kind: bytes, members: Iterable[byte
 async def add(
     session: Session, key: Key, name: bytes, amount: ElementValue, conditions: int = ALWAYS, expiry_ms: int = BUCKET
 ) -> Outcome:
-    """Add to the number in an element. Returns the sum, as `node.crdt.changes.ADD` describes."""
+    """Add `amount` to the number in the element `name`. Returns the sum, or None if the conditions are not met."""
     return (await change(session, key, [Change(ADD, name, amount, conditions)], expiry_ms))[0]
 
 
@@ -264,7 +269,7 @@ async def replace(session: Session, key: Key, kind: bytes, members: list[Member]
 
 
 async def rewrite(session: Session, key: Key, kind: bytes, kept: list[Member]) -> None:
-    """In a transaction: remove all members except these. The lifetime stays."""
+    """Remove all members except `kept`, and keep the key's TTL. It must run in a transaction."""
     await replace(session, key, kind, kept, (await session.get(key)).own_expiry_ms)
 
 

@@ -1,6 +1,6 @@
-"""Reads and changes the lifetime of a key, never its value. `lifetimes` defines the terms.
+"""Reads and changes the TTL of a key, without touching its value.
 
-A value that is put during a change keeps the lifetime that it was put with.
+A value that is written concurrently with such a change keeps its own TTL.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from quorate.node.store import ExpiryRequest
 
 
 async def get(session: Session, key: Key) -> int | None:
-    """When the key expires, or `NEVER`. None: it is absent."""
+    """Return the key's expiry in Unix milliseconds, `NEVER`, or None if the key is absent."""
     found = await session.get(key)
     value = found.collection or strings.latest(session.store, found.siblings)
     return None if value is None else value.expiry_ms
 
 
 async def expire_at(session: Session, key: Key, expiry_ms: int, conditions: int = ALWAYS) -> bool:
-    """A time in the past deletes the key. `conditions` (`node.crdt.changes`) are about its present lifetime.
+    """Set the key's expiry. A time in the past deletes the key. `conditions` apply to its current expiry.
 
-    Returns whether the key exists and meets them.
+    Returns whether the key exists and meets the conditions.
     """
     if conditions:
         require_no_conflicts(session.store, [key])
@@ -34,12 +34,12 @@ async def expire_at(session: Session, key: Key, expiry_ms: int, conditions: int 
 
 
 async def persist(session: Session, key: Key) -> bool:
-    """Returns whether the key had a lifetime."""
+    """Remove the key's TTL, and return whether it had one."""
     return await change(session, key, NEVER)
 
 
 async def change(session: Session, key: Key, expiry_ms: int, conditions: int = ALWAYS) -> bool:
-    """Returns whether a lifetime was set or removed."""
+    """Set the key's expiry, and return whether a TTL was set or removed."""
     result = await session.change_expiry(ExpiryRequest(*key, expiry_ms, conditions=conditions))
     before = [sibling.expiry_ms for sibling in result.siblings]
     if result.collection is not None:
@@ -48,7 +48,7 @@ async def change(session: Session, key: Key, expiry_ms: int, conditions: int = A
 
 
 async def get_and_change(session: Session, key: Key, expiry_ms: int) -> bytes | None:
-    """Change the lifetime of a string, and return its value."""
+    """Set the expiry of a string, and return its value."""
     result = await session.change_expiry(ExpiryRequest(*key, expiry_ms, strings_only=True))
     if result.collection is not None:
         raise Failed(elements.WRONG_TYPE)

@@ -25,7 +25,7 @@ from quorate.node.users.users import EVERYTHING
 
 
 async def type_of(session: Session, key: Key) -> str:
-    """The name that Redis's TYPE uses."""
+    """Return the key's type, as Redis's TYPE names it."""
     found = await session.get(key)
     if found.collection is not None:
         return TYPE_NAMES[found.collection.elements[0].name[:1]]
@@ -33,20 +33,21 @@ async def type_of(session: Session, key: Key) -> str:
 
 
 async def count_existing(session: Session, keys: Sequence[Key]) -> int:
-    """A key that is named twice counts twice."""
+    """Count the keys that exist. A key that is named twice counts twice."""
     exists: dict[Key, bool] = {}
     await many_keys.read_all(session, keys, lambda key, found: exists.update({key: found.found}))
     return sum([exists[key] for key in keys])
 
 
 async def delete(session: Session, keys: Sequence[Key]) -> int:
-    """Returns how many of the keys existed."""
+    """Delete keys, and return how many of them existed."""
     writes = [PutRequest(*key, changes=DELETE) for key in dict.fromkeys(keys)]
     return await many_keys.write_all(session, writes)
 
 
 async def copy(session: Session, source: Key, target: Key, overwrite: bool) -> bool:
-    """Copy a value with its content type and lifetime. False: the source is absent, or the target exists."""
+    """Copy a value with its content type and TTL. Returns False if the source is absent, or the target must not be
+    replaced."""
     if source == target:
         raise CallerError("source and destination objects are the same")
     return await _with_copy(
@@ -62,9 +63,10 @@ async def _with_copy(
     body: Callable[[Session, Key, Key, bool, Copy | None], Operation[bool | None]],
     run: Callable[[Callable[[Session], Operation[bool | None]]], Operation[bool | None]],
 ) -> bool:
-    """`run` the `body`. If it finds a large collection and has no `Copy`, it returns None.
+    """Run `body` through `run`, in two passes if the source is a large collection.
 
-    The collection is then copied while no key is locked, and the next run only has to catch up.
+    In that case the first pass returns None. The collection is then copied while no key is locked, and the second pass
+    only has to catch up.
     """
     done = await run(lambda inside: body(inside, source, target, overwrite, None))
     if done is None:
@@ -78,7 +80,8 @@ async def _with_copy(
 async def _adopt(
     session: Session, source: Key, found: GetResult, target: Key, overwrite: bool, builder: Builder, copied: Copy
 ) -> bool:
-    """Give the target a copy of the large collection that was `found`. False: the target exists."""
+    """Give the target a copy of the large collection in `found`. Returns False if the target exists and must not be
+    replaced."""
     assert found.collection is not None
     there = None if overwrite else await _before_write(session, target)
     if there is not None and there.found:
@@ -99,14 +102,14 @@ async def _adopt(
 
 
 async def _before_write(session: Session, target: Key) -> GetResult:
-    """A write with `IF_ABSENT` needs no right to read, and so neither does this read."""
+    """Read the target without a check of rights, since a write with `IF_ABSENT` needs no right to read either."""
     reader = session.fork()
     reader.account = EVERYTHING
     return await reader.get_before_write(target)
 
 
 def _require_type(session: Session, found: GetResult, target: Key) -> None:
-    """Raise `CallerError` if the target's bucket cannot hold the collection that was `found`."""
+    """Raise `CallerError` if the target's bucket cannot hold the type of collection in `found`."""
     kind = b"" if found.collection is None else found.collection.elements[0].name[:1]
     if kind == LIST:
         lists.require_order(session, [target])
@@ -131,7 +134,8 @@ async def _copy(session: Session, source: Key, target: Key, overwrite: bool, cop
 
 
 async def create(session: Session, request: PutRequest) -> bool:
-    """Write an always-writable key that was read as absent. False: it has been created since.
+    """Create a key in an always-writable bucket, after it was read as absent. Returns False if it has been created
+    since.
 
     `request` has members, or is a `string_put` with the context of that read.
     """
@@ -151,14 +155,15 @@ async def create(session: Session, request: PutRequest) -> bool:
 
 
 async def rename(session: Session, source: Key, target: Key, overwrite: bool = True) -> bool:
-    """False: the target exists, and must not be overwritten."""
+    """Rename a key. Returns False if the target exists and must not be overwritten."""
     if not overwrite:
         require_no_conflicts(session.store, [target])
     return await _with_copy(session, source, target, overwrite, _rename, partial(moves.run, session, source, target))
 
 
 async def _rename(session: Session, source: Key, target: Key, overwrite: bool, copied: Copy | None) -> bool | None:
-    """Writes the target first, so the value is never missing. What other clients add to the source meanwhile stays."""
+    """Write the target and then remove the source, so the value is never missing. Concurrent additions to the source
+    stay."""
     found = await session.get_before_write(source)
     if not found.found:
         raise CallerError("no such key")
@@ -191,7 +196,7 @@ async def _rename(session: Session, source: Key, target: Key, overwrite: bool, c
 
 
 def _each_sibling(session: Session, found: GetResult, target: Key) -> list[GetResult]:
-    """`found` as values that one put each can write, the oldest first."""
+    """Split `found` into one result per sibling, oldest first, because a put writes only one value."""
     if len(found.siblings) < 2:
         return [found]
     if session.workspace or session.store.bucket_properties(target[0]).conflicts != "siblings":
@@ -203,18 +208,18 @@ def _each_sibling(session: Session, found: GetResult, target: Key) -> list[GetRe
 
 
 def _expiry_in(session: Session, source: Key, found: GetResult, target: Key) -> int:
-    """The expiry that `found` gets in the target."""
+    """Return the expiry that the value in `found` gets in the target key."""
     expiry_ms = found.own_expiry_ms
     if expiry_ms == NEVER and source[0] != target[0] and _is_permanent_by_default(session, source, found):
         expiry_ms = BUCKET
     if expiry_ms == BUCKET and source[0] != target[0] and not session.store.bucket_properties(target[0]).ttl:
-        # The source bucket's ttl was to end this value, and no ttl takes its place.
+        # The source bucket's `ttl` would have ended this value, and the target bucket has none.
         expiry_ms = (found.collection or found.siblings[-1]).expiry_ms or BUCKET
     return expiry_ms
 
 
 def _copied(session: Session, source: Key, found: GetResult, target: Key, seen: Context | None = None) -> PutRequest:
-    """The put of `found` to the target. It replaces everything there, or only what was `seen`."""
+    """Build the put that copies `found` to the target. It replaces everything there, or only the versions `seen`."""
     expiry_ms = _expiry_in(session, source, found, target)
     if found.collection is None:
         string = strings.latest(session.store, found.siblings)
@@ -229,6 +234,6 @@ def _copied(session: Session, source: Key, found: GetResult, target: Key, seen: 
 
 
 def _is_permanent_by_default(session: Session, key: Key, found: GetResult) -> bool:
-    """True for a string that was put without a lifetime, in the form of feature level 1, into a bucket without one."""
+    """True for a string without a TTL in the first release's format, in a bucket without a TTL."""
     is_plain = bool(found.siblings) and found.siblings[-1].kind == VALUE
     return is_plain and not session.store.bucket_properties(key[0]).ttl

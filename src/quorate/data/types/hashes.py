@@ -27,17 +27,18 @@ def _values(fields: list[Elements]) -> list[bytes | None]:
 
 
 async def items(session: Session, key: Key) -> list[tuple[bytes, bytes]]:
-    """All fields and their values, ordered by field."""
+    """Return all fields and their values, ordered by field."""
     return cast("list[tuple[bytes, bytes]]", await elements.read(session, key, HASH, values))
 
 
 async def assign(session: Session, key: Key, fields: Iterable[tuple[bytes, bytes]]) -> int:
-    """Returns how many fields are new."""
+    """Set fields, and return how many of them are new."""
     return (await elements.assign(session, key, HASH, fields)).count(ADDED)
 
 
 def assignment(key: Key, field: bytes, value: bytes) -> PutRequest | None:
-    """The request that `assign` sends for one field, for callers without a session. None: it is too large."""
+    """Build the request that `assign` sends for one field, for callers without a session. Returns None if it is too
+    large."""
     name = HASH + field
     if len(field) > ELEMENT_NAME_BYTES_MAX or len(name) + len(value) > ELEMENTS_BYTES_MAX:
         return None

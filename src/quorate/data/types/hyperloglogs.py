@@ -1,4 +1,4 @@
-"""HyperLogLogs estimate the number of different elements. An element counts once, whichever nodes receive it."""
+"""HyperLogLogs, which estimate the number of distinct elements. An element counts once, whichever nodes receive it."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from quorate.node.crdt.hyperloglog import REGISTERS, estimate, registers_of
 
 
 async def add(session: Session, key: Key, elements: list[bytes]) -> bool:
-    """True if the key is new, or its estimate may have changed."""
+    """Add elements. Returns True if the key is new, or its estimate may have changed."""
     sketches = await slices.converted(session, elements.copy(), registers_of)
     return await _raise(session, key, sketches[0] if len(sketches) == 1 else greatest_bytes(sketches))
 
 
 async def count(session: Session, keys: Sequence[Key]) -> int:
-    """The estimate for the union of these keys."""
+    """Estimate the number of distinct elements in the union of these keys."""
     return estimate(_merged(await elements.read_all(session, keys, HYPERLOGLOG)))
 
 

@@ -1,20 +1,14 @@
-"""A …STORE whose target is one of its sources, in an always-writable bucket.
+"""Runs a …STORE command whose target is one of its sources, in an always-writable bucket.
 
-Other clients write between the read and the write, so replacing the key would lose their changes. Instead, one write
-*edits* the target: it adds or merges the members of the other sources, and removes the versions that it has read of
-members that must go. Other members stay untouched. So the command merges with concurrent writes as SADD, ZINCRBY and
-SMOVE do, however busy the key is. The coordinator also applies a weight to the scores that it
-finds (`node.crdt.rescoring`).
+Replacing the key would lose what other clients write between the read and the write. Instead, one write *edits* the
+target: it adds or merges the members of the other sources, and removes the versions that it has read of members that
+must go. So the command merges with concurrent writes, as SADD and ZINCRBY do.
 
-Two such commands would not merge: a new score is a new version, which the other's removal spares. So each holds a claim
-on the key from its read to its write (`moves.in_turn`). A command that has lost its claim begins again. The claim also
-holds back changes of the lifetime.
+Two such commands would not merge with each other, because a new score is a new version, which the other's removal
+spares. So each holds a lock on the key from its read to its write, and retries if it loses the lock.
 
-If one write of members cannot express the result, the command replaces the key on condition that it is still as it was
-read, and otherwise begins again.
-
-Rejected: always replacing on that condition (it starves on a busy key, and undoes removals in other regions); adding
-the difference between the new score and the old one (a concurrent ZADD would get a score that no order explains).
+If one edit cannot express the result, the command replaces the key on condition that it is unchanged, and otherwise
+retries. That cannot be the only method, because it would starve on a busy key.
 """
 
 from __future__ import annotations
@@ -51,7 +45,7 @@ from quorate.node.leases.lease_table import CLAIM_LAPSED, takes_turn
 from quorate.node.pages.adoption import HAS_CHANGED, Adoption
 
 _ATTEMPTS_MIN: Final = 3
-"""Even if each takes longer than `ISOLATED_MS_MAX`."""
+"""Make this many attempts even if they exceed the time limit."""
 _BACKOFF_MS_MAX: Final = 20
 _MEMBERS_PER_TURN: Final = 1_024
 
@@ -63,10 +57,10 @@ class Edit:
         self.size = 0
         self.changes: list[Change] = []
         self.is_possible = True
-        """False if one write of members cannot do it."""
+        """False if the edit does not fit into one write."""
         self.takes_turn = False
-        """True if it removes members, or builds on their scores."""
-        self._size_bytes = 2  # The names of the changes that `_write` adds.
+        """True if the edit needs the key's lease, because it removes members or depends on their scores."""
+        self._size_bytes = 2  # Room for the changes that `_write` adds.
 
     def add(self, change: Change) -> None:
         self.takes_turn |= change.action in (REMOVE_SEEN, RESCORE)
@@ -77,7 +71,8 @@ class Edit:
             self.changes.append(change)
 
     async def visit(self, session: Session, key: Key, found: GetResult, stays: Callable[[Elements], bool]) -> None:
-        """Call `stays` with the elements of each member that was `found`, and remove the member if it returns False."""
+        """Call `stays` with the versions of each member in `found`, and add a removal of the member if it returns
+        False."""
         if paged_reads.size_in_pages(found) > COLLECTION_READ_BYTES_MAX:
             self.is_possible = False
             return
@@ -98,17 +93,18 @@ class Edit:
 
 
 class Source(Protocol):
-    """What a command makes of the target that it has `found`."""
+    """Computes a command's result from the target as it was read: as an edit, or as the full list of members."""
 
     async def edit(self, found: GetResult) -> Edit | None:
-        """None: the command has no such form."""
+        """Return the result as an edit of the target, or None if it cannot be expressed as one."""
         ...
 
     async def result(self, found: GetResult) -> list[elements.Member]: ...
 
 
 async def store(session: Session, target: Key, kind: bytes, kinds: bytes, source: Source) -> int:
-    """Give the target a collection of this `kind`, and return its size. `kinds`: the types that it may have now."""
+    """Store the result as a collection of type `kind`, and return its size. `kinds` are the types that the target may
+    have now."""
     clock = session.database.clock
     ends_ms = clock.monotonic_ms() + min(ISOLATED_MS_MAX, session.left_ms() or ISOLATED_MS_MAX)
     attempts = 0
@@ -126,7 +122,7 @@ async def store(session: Session, target: Key, kind: bytes, kinds: bytes, source
             return await moves.in_turn(session, target, attempt, ends_ms)
         except Failed as error:
             if error.failure.message == CLAIM_LAPSED:
-                last_read = None  # The condition of the write was not tested.
+                last_read = None  # The write's condition was not tested.
             elif error.failure.message != HAS_CHANGED:
                 raise
         attempts += 1
@@ -136,7 +132,7 @@ async def store(session: Session, target: Key, kind: bytes, kinds: bytes, source
 
 
 async def _attempt(session: Session, key: Key, kind: bytes, source: Source, found: GetResult, was_refused: bool) -> int:
-    """`was_refused`: the last attempt had read the same version."""
+    """Try to store the result once. `was_refused` is true if the previous attempt read the same version and failed."""
     has_kind = found.collection is None or found.collection.elements[0].name[:1] == kind
     edit = await source.edit(found) if has_kind else None
     if edit is not None and edit.is_possible:
@@ -145,7 +141,7 @@ async def _attempt(session: Session, key: Key, kind: bytes, source: Source, foun
         size, builder = len(members), built_trees.builder_of(session)
         assert builder is not None, "a node with pages has one"
         adoption = await built_trees.of_members(session, builder, key, kind, members, found)
-        await moves.claim_target(session, key)  # A large tree takes longer than a claim is kept.
+        await moves.claim_target(session, key)  # Renew the lock, which may have expired while the tree was built.
         try:
             await session.put(PutRequest(*key, changes=adoption.changes()))
         except Failed as error:
@@ -157,7 +153,7 @@ async def _attempt(session: Session, key: Key, kind: bytes, source: Source, foun
     await edit.visit(session, key, found, lambda _: False)
     if edit.is_possible:
         return await _write(session, key, kind, found, edit)
-    # The condition never holds for a key that hides a value of another type.
+    # The condition never holds for a key that hides a value of another type, so delete such a key unconditionally.
     await session.put(PutRequest(*key, changes=DELETE if was_refused else Adoption(seen=found.context.clock).changes()))
     return 0
 
@@ -166,11 +162,11 @@ async def _write(session: Session, key: Key, kind: bytes, found: GetResult, edit
     expires = found.collection is not None and found.collection.expiry_ms > 0
     changes = edit.changes
     if not changes or edit.takes_turn or takes_turn((changes[0],)):
-        # This changes nothing. But a write that begins with it takes the key's turn, and has W replicas store what was
-        # read. One that began with `REMOVE_SEEN` would count as the end of a move, which needs the first region.
+        # Begin with a no-op that takes the key's lease, and makes W replicas store what was read. A write that began
+        # with `REMOVE_SEEN` would be taken for the end of a move, which needs the first region.
         changes.insert(0, Change(REMOVE, changes[0].name[:1] if changes else kind, None, IF_ABSENT))
     has_own = found.own_expiry_ms != BUCKET
-    # Even without changes, the write restarts the bucket's `ttl`. A key that was created since keeps its lifetime.
+    # Even without changes, the write restarts the bucket's `ttl`. A key that was created since the read keeps its TTL.
     if expires or has_own or (found.found and session.store.bucket_properties(key[0]).ttl):
         changes.append(Change(ASSIGN, EXPIRY, BUCKET, IF_KEY_PRESENT))
     outcomes = await elements.change(session, key, changes)

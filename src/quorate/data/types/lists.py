@@ -1,10 +1,10 @@
-"""Lists, in `conflicts=none` buckets.
+"""Lists, which need `conflicts=none` buckets.
 
-An element is an element whose name is its place: a number that grows towards the end. A push adds one element, and only
-an insertion moves other elements. Two sides of a partition would use the same places, so other buckets have no lists.
+Each element is stored under its *place*, a number that grows towards the tail. A push adds one element, and only
+LINSERT moves others. Other buckets have no lists, because two sides of a partition would use the same places.
 
-A new list begins at a place that depends on the time. So a queue does not use a place twice, even if it is empty in
-between, and an element that is put back (`restore`) finds its old position.
+A new list begins at a place that depends on the time. So a queue never reuses a place, even after it was empty, and a
+requeued element returns to its old position.
 
 A negative index counts from the end. A range includes both ends.
 """
@@ -59,7 +59,8 @@ async def in_range(session: Session, key: Key, first: int = 0, last: int = -1) -
 async def positions(
     session: Session, key: Key, value: bytes, backwards: bool, compared_max: int, found_max: int = 0
 ) -> list[int]:
-    """Up to `found_max` indexes of `value` among the first or last `compared_max` elements. 0: no limit."""
+    """Return up to `found_max` indexes of `element` among the first or last `compared_max` elements. Zero means no
+    limit."""
     found = await _search(session, key, value, backwards, found_max, compared_max)
     return await slices.mapped(session, found, lambda part: [index for index, _ in part])
 
@@ -67,7 +68,8 @@ async def positions(
 async def _search(
     session: Session, key: Key, value: bytes, backwards: bool, found_max: int, compared_max: int = 0
 ) -> list[tuple[int, bytes]]:
-    """As `positions`, with the name of each element. It reads no further than it must, and lets other requests run."""
+    """Search like `positions`, and return each match's index and stored name. It stops early, and lets other requests
+    run."""
     members, size = await _open(session, key)
     found: list[tuple[int, bytes]] = []
     done, step, most = 0, _SEARCHED_FIRST, min(size, compared_max or size)
@@ -99,7 +101,7 @@ async def push(session: Session, key: Key, new: Sequence[bytes], left: bool, onl
 
 @read_modify_write
 async def pop(session: Session, key: Key, count: int, left: bool) -> list[bytes] | None:
-    """Remove up to `count` elements at one end. None: there is no list."""
+    """Remove and return up to `count` elements from one end. Returns None if the list does not exist."""
     taken, length = await read_end(session, key, count, left)
     await _write(session, key, _removed(taken))
     return [_value_of(element) for element in taken] if length else None
@@ -107,8 +109,7 @@ async def pop(session: Session, key: Key, count: int, left: bool) -> list[bytes]
 
 @read_modify_write
 async def restore(session: Session, key: Key, name: bytes, value: bytes, left: bool) -> None:
-    """Undo the pop of the element `name`. If another element has its place by now, it returns to the end that it
-    left."""
+    """Requeue a popped element under its old `name`. If that place is taken, push it onto the end that it came from."""
     if await _look(session, key, lambda members: members.named(name)):
         await push(session, key, [value], left)
     else:
@@ -125,7 +126,7 @@ async def assign(session: Session, key: Key, index: int, value: bytes) -> None:
 
 @read_modify_write
 async def trim(session: Session, key: Key, first: int, last: int) -> None:
-    """Keep only a range."""
+    """Remove all elements outside a range."""
 
     members, size = await _open(session, key)
     kept = _span(size, first, last)
@@ -145,7 +146,8 @@ async def trim(session: Session, key: Key, first: int, last: int) -> None:
 
 @read_modify_write
 async def remove(session: Session, key: Key, value: bytes, count: int) -> int:
-    """Remove `count` equal elements: from the end if it is negative, and all if it is 0. Returns how many."""
+    """Remove `count` occurrences of `element`: from the tail if it is negative, and all if it is 0. Returns how
+    many."""
     found = await _search(session, key, value, count < 0, min(abs(count) or CHANGES_MAX, CHANGES_MAX))
     _check_count(len(found))
     await _write(session, key, [Change(REMOVE, name) for _, name in found])
@@ -154,7 +156,7 @@ async def remove(session: Session, key: Key, value: bytes, count: int) -> int:
 
 @read_modify_write
 async def insert(session: Session, key: Key, pivot: bytes, value: bytes, after: bool) -> int:
-    """Returns the new length, 0 if there is no list, or -1 if it lacks the pivot."""
+    """Insert `element` next to `pivot`. Returns the new length, 0 if there is no list, or -1 if it lacks the pivot."""
     found = await _search(session, key, pivot, False, 1)
     size = await length(session, key)
     if not found:
@@ -165,7 +167,8 @@ async def insert(session: Session, key: Key, pivot: bytes, value: bytes, after: 
 
 
 async def _inserted(session: Session, key: Key, at: int, value: bytes) -> list[Change]:
-    """Give `value` the index `at`. The elements on the shorter side move outwards by one place."""
+    """Return the changes that give `element` the index `at`. The elements on the shorter side move outwards by one
+    place."""
     members, size = await _open(session, key)
     _check_count(min(at, size - at))
     step, span = (-1, range(at + 1)) if at < size - at else (1, range(at - 1, size))
@@ -187,14 +190,14 @@ async def _elements_in(session: Session, members: Members, span: range) -> list[
 
 
 async def move(session: Session, source: Key, target: Key, from_left: bool, to_left: bool) -> bytes | None:
-    """Move one element, and return it. None: the source is empty."""
+    """Move one element to another list, and return it. Returns None if the source is empty."""
 
     async def push_and_remove(session: Session) -> bytes | None:
         found, _ = await read_end(session, source, 1, from_left)
         if not found:
             return None
         element = found[0]
-        # Push first: a list that is rotated must not be empty in between, or it would lose its lifetime.
+        # Push first, because a list that is rotated would lose its TTL if it became empty in between.
         await push(session, target, [_value_of(element)], to_left)
         await _write(session, source, _removed([element]))
         return _value_of(element)
@@ -213,14 +216,14 @@ async def _look(session: Session, key: Key, reader: Callable[[Members], T]) -> T
 
 
 async def _open(session: Session, key: Key) -> tuple[Members, int]:
-    """As `elements.members_of`, with the length."""
+    """Open a list for a read of several steps, and return its members and its length."""
     require_order(session, [key])
     members = await elements.members_of(session, key, LIST)
     return members, await paged_reads.fetching(session.store, partial(len, members))
 
 
 async def read_end(session: Session, key: Key, count: int, left: bool) -> tuple[Sequence[Element], int]:
-    """Up to `count` elements, from one end inwards, and the length. In a transaction, it does not copy the others."""
+    """Return up to `count` elements from one end inwards, and the list's length."""
     found = () if session.workspace is None else session.workspace.edited_elements(key)
     if found and found[0].name[:1] == LIST:
         require(session.account, Need.READ, key[0])

@@ -1,8 +1,8 @@
-"""Removes members that are chosen from a collection, as SPOP and ZPOPMIN do.
+"""Chooses and removes members of a collection, as SPOP and ZPOPMIN do.
 
 In a `conflicts=none` bucket, each member goes to exactly one client. In an always-writable bucket, a client gets only
-the members that the key's coordinator has removed for it, and chooses again if there were none. Coordinators
-take turns (`node.leases.lease_table`). Clients of one node choose different members, so one write can serve them all.
+the members that the key's coordinator has removed for it under a lease, and chooses again if there were none. Clients
+of one node choose different members, so one write can serve them all.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from quorate.node.store import TAKEN_BY_ANOTHER
 
 T = TypeVar("T")
 Choose = Callable[[Members, Set[bytes]], dict[bytes, T]]
-"""Maps the names of the elements to remove to their results, and skips the names in its second argument."""
+"""Chooses the members to pop, except those in its second argument. It maps each name to the result for the client."""
 Rescore = Callable[[T, bytes], T]
-"""Gives a result the score that its member had when it was removed. It may have changed since the read."""
+"""Updates a result with the score that its member had at removal, which may have changed since the read."""
 
 ATTEMPTS_MAX: Final = 100
 _MISSED: Final = Failure("overloaded", "other clients have taken the members that were chosen", [], 10)
@@ -35,13 +35,13 @@ _MISSED: Final = Failure("overloaded", "other clients have taken the members tha
 async def take(
     session: Session, key: Key, kind: bytes, chooser: Callable[[Session], Choose[T]], rescore: Rescore[T] | None = None
 ) -> list[T]:
-    """`chooser` is called for each attempt."""
+    """Choose and remove members, and retry if other clients took them first. `chooser` is called for each attempt."""
 
     async def attempts(session: Session) -> list[T]:
         taken = session.database.taken if session.workspace is None else {}
 
         def reader(choose: Choose[T], found: Members) -> dict[bytes, T]:
-            # If other pops have chosen all members, they may still fail to get them.
+            # If other pops have chosen all members, compete for those, since the other pops may fail.
             return choose(found, taken.get(key, frozenset())) or choose(found, frozenset())
 
         for _ in range(ATTEMPTS_MAX):
@@ -62,7 +62,8 @@ async def take_many(
     choose: Callable[[Session, int], Operation[list[tuple[bytes, T]]]],
     rescore: Rescore[T] | None = None,
 ) -> list[T]:
-    """As `take`, while other requests run. `choose` reads up to a number of names, each with its result."""
+    """Pop like `take`, but let other requests run. `choose` reads up to a given number of names, each with its
+    result."""
     count = min(count, ELEMENTS_MAX)
 
     async def attempts(session: Session) -> list[T]:
@@ -90,7 +91,8 @@ def _results(chosen: dict[bytes, T], rescore: Rescore[T] | None, removed: Iterab
 async def _remove(
     session: Session, key: Key, names: list[bytes], taken: dict[Key, frozenset[bytes]]
 ) -> list[tuple[bytes, Outcome]]:
-    """The names that were still there, each with its outcome. They are in `taken` during the write."""
+    """Remove `names`, and return those that were still there, with their outcomes. They are listed in `taken` during
+    the write."""
     ask = b"" if session.coordinates_edits(key) else None
     others = taken.get(key, frozenset())
     own = frozenset(names) - others

@@ -1,13 +1,11 @@
-"""Lists, sets and sorted sets as queues: take elements, and put them back if they cannot be delivered.
+"""Uses lists, sets and sorted sets as queues: pops elements, and requeues them if they cannot be delivered.
 
-A list element returns to its place among the others. A member of a sorted set returns with its score, unless it was
-added again. If the pop has emptied the key, the key gets its expiry back.
+A list element returns to its old place. A member of a sorted set returns with its score, unless it was added again. If
+the pop emptied the key, the key gets its expiry back.
 
-Putting back is not idempotent: another client may take the element between two attempts. So its session must resolve
-unknown outcomes (`Session.resolve_ms`, `Session.keeps_resolving`). If that fails, another
- attempt follows only while the keys are unchanged. An element is never put back twice.
-
-In an always-writable bucket, a write that may be done is not repeated: the store completes it (`PutRequest.is_local`).
+Requeuing is not idempotent, because another client may pop the element between two attempts. So after an unknown
+outcome it is retried only while the keys are unchanged. In an always-writable bucket it is not retried at all, since
+the store completes the write.
 """
 
 from __future__ import annotations
@@ -37,30 +35,30 @@ _RESTORED_PER_TURN: Final = 32
 
 
 class Popped(NamedTuple):
-    """What a pop has taken from one end of a queue."""
+    """The elements that a pop has removed, with all that is needed to requeue them."""
 
     key: Key
     kind: bytes
     last: bool
     expiry_ms: int
-    """The key's own."""
+    """The key's own expiry before the pop."""
     values: Sequence[bytes] = ()
-    """Of a list, from the end inwards, or of a set."""
+    """The popped members of a set, or the elements of a list from the end inwards."""
     places: Sequence[Element] = ()
-    """The elements of a list."""
+    """The popped elements of a list as they were stored, with their places."""
     entries: Sequence[tuple[float, bytes]] = ()
-    """The scores and members of a sorted set, from the end inwards."""
+    """The popped scores and members of a sorted set, from the end inwards."""
     time: int = 0
-    """The HLC time of the set or sorted set that the pop has read."""
+    """The hybrid logical time of the set or sorted set that the pop has read."""
     bucket_epoch: int | None = None
-    """If the bucket is deleted or replaced, they go with it. None: they return anyway."""
+    """The bucket's epoch at the pop. The elements are not requeued into a later epoch, unless this is None."""
 
     async def put_back(self, session: Session) -> Failure | None:
-        """Undo `take`."""
+        """Requeue the elements, with retries. Returns the failure if that did not succeed."""
         return await persistently(session, [self.key], self.restore)
 
     async def restore(self, session: Session) -> None:
-        """In an always-writable bucket, this is one write."""
+        """Make one attempt to requeue the elements. In an always-writable bucket, this is a single write."""
         key = self.key
         if 0 < self.expiry_ms <= session.now_ms():
             return
@@ -91,13 +89,14 @@ class Popped(NamedTuple):
         )
         request = PutRequest(*self.key, changes=tuple(await slices.collected(session, members)))
         if not is_register:
-            # With an earlier time, the versions could prolong a generation that has expired (`node.expiry.key_epochs`).
+            # With an earlier time, the new versions could prolong an epoch of the key that has expired.
             time = found.context.time if found.found else max(found.context.time, session.now_ms() << LOGICAL_BITS)
             request = replace(request, context=Context({}, time), expiry_ms=max(0, found.own_expiry_ms), is_local=True)
         await session.put(request)
 
     async def _not_added_again(self, session: Session) -> list[tuple[float, bytes]]:
-        """A node that may not store the key cannot apply `IF_ABSENT`. A stale read still shows the popped members."""
+        """Return the popped entries that no client has added again. `IF_ABSENT` cannot do that on a node that is not a
+        replica."""
 
         def keep(part: list[tuple[tuple[float, bytes], Elements]]) -> list[tuple[float, bytes]]:
             return [
@@ -116,7 +115,7 @@ class Moved(NamedTuple):
     taken: Popped
     target: Key
     place: bytes
-    """The name of its element in the target."""
+    """The element's stored name in the target list."""
 
     @property
     def value(self) -> bytes:
@@ -133,7 +132,7 @@ class Moved(NamedTuple):
 
 
 async def holds(session: Session, key: Key, kind: bytes) -> bool:
-    """True if the key holds a collection of this kind. A client that waits for one ignores other types."""
+    """True if the key holds a collection of this kind. A blocked client ignores keys of other types."""
     collection = (await _look(session, key)).collection
     return collection is not None and collection.elements[0].name[:1] == kind
 
@@ -141,7 +140,7 @@ async def holds(session: Session, key: Key, kind: bytes) -> bool:
 async def take(
     session: Session, key: Key, kind: bytes, last: bool, count: int, will_undo: bool = True
 ) -> Popped | None:
-    """Remove up to `count` elements. None: there are none. Without `will_undo`, a list's lifetime is not read."""
+    """Pop up to `count` elements, or return None if there are none. Without `will_undo`, a list's TTL is not read."""
 
     async def body(inside: Session) -> Popped | None:
         if kind == SET:
@@ -161,7 +160,7 @@ async def take(
 
 
 async def move(session: Session, source: Key, target: Key, from_last: bool, to_last: bool) -> Moved | None:
-    """As `lists.move`, inside a transaction."""
+    """Move one element between two lists, and return what is needed to undo that. It must run in a transaction."""
     found = await _end(session, source, 1, from_last)
     if not found:
         return None
@@ -171,7 +170,7 @@ async def move(session: Session, source: Key, target: Key, from_last: bool, to_l
 
 
 def _of_members(session: Session, key: Key, kind: bytes, last: bool) -> Popped:
-    """What the pop knew of the key when it chose its members."""
+    """Return an empty result with the expiry and time that the pop has read."""
     found = session.read_before_write
     assert found is not None
     return Popped(key, kind, last, found.own_expiry_ms, time=found.context.time)
@@ -182,12 +181,12 @@ def _of_list(key: Key, last: bool, found: Sequence[Element], expiry_ms: int) -> 
 
 
 async def _look(session: Session, key: Key) -> GetResult:
-    """Read the key for its type and lifetime."""
+    """Read the key for its type and TTL."""
     return await session.get(key)
 
 
 async def _end(session: Session, key: Key, count: int, last: bool) -> Sequence[Element]:
-    """Up to `count` elements of a list, from one end inwards."""
+    """Return up to `count` elements of a list, from one end inwards."""
     return (await lists.read_end(session, key, count, not last))[0]
 
 
@@ -198,7 +197,8 @@ async def _has(session: Session, key: Key, place: bytes, value: bytes) -> bool:
 
 
 async def persistently(session: Session, keys: list[Key], undo: Callable[[Session], Operation[None]]) -> Failure | None:
-    """Retries for `PUT_BACK_MS_MAX`, and then while the session keeps resolving. Returns the last failure."""
+    """Run `undo` until it succeeds. It is retried for a fixed time, and then for as long as the session keeps
+    resolving. Returns the last failure."""
     clock, is_register = session.database.clock, session.is_register(keys[0])
     ends_ms = clock.monotonic_ms() + PUT_BACK_MS_MAX
     seen: dict[Key, Context] = {}
@@ -211,7 +211,7 @@ async def persistently(session: Session, keys: list[Key], undo: Callable[[Sessio
         await undo(inside)
 
     while True:
-        # Of two writes that expect the same versions, at most one is done.
+        # After an unknown outcome, expect the same versions again, so that at most one of the two writes is applied.
         attempt = atomically(session, keys, body, dict(seen) if unknown else None) if is_register else undo(session)
         try:
             failure = await session.outcome(attempt)
@@ -228,5 +228,5 @@ async def persistently(session: Session, keys: list[Key], undo: Callable[[Sessio
 
 
 def _is_read_only(session: Session, keys: list[Key]) -> bool:
-    """Then the element waits, because the bucket may become writable again."""
+    """True if a key's bucket is read-only. Requeuing then waits, because the bucket may become writable again."""
     return any(session.store.bucket_properties(bucket).read_only for bucket, _ in keys)

@@ -20,7 +20,7 @@ async def members(session: Session, key: Key) -> list[bytes]:
 
 
 async def add(session: Session, key: Key, members: Iterable[bytes]) -> int:
-    """Returns how many members are new."""
+    """Add members, and return how many of them are new."""
     return (await elements.assign(session, key, SET, [(member, None) for member in members])).count(ADDED)
 
 
@@ -51,13 +51,13 @@ async def pop(session: Session, key: Key, count: int) -> list[bytes]:
 
 
 async def move(session: Session, source: Key, target: Key, member: bytes) -> bool:
-    """Returns whether the source had the member."""
+    """Move a member to another set, and return whether the source had it."""
     check_element_name(len(member))
     return await moves.run(session, source, target, lambda inside: _move(inside, source, target, member))
 
 
 async def _move(session: Session, source: Key, target: Key, member: bytes) -> bool:
-    """Adds the member to the target first, so it is never in neither set."""
+    """Add the member to the target before removing it from the source, so it is always in at least one."""
     exists, found = await elements.look(session, source, SET, lambda one: (bool(one), one.named(SET + member)), True)
     if not exists:
         return False
@@ -105,5 +105,6 @@ class _InPlace(algebra.InPlace[ElementValue]):
         return await _combined(self.session, self.keys, self.operator, earlier)
 
     def merge(self, edit: in_place.Edit, member: bytes, own: Elements, value: ElementValue) -> None:
-        if self.operator is algebra.Operator.UNION:  # Even if the target has it: it may expire before the write.
+        # Add it even if the target has it, since the target may expire before the write.
+        if self.operator is algebra.Operator.UNION:
             edit.add(Change(ASSIGN, SET + member))

@@ -46,7 +46,7 @@ T = TypeVar("T")
 
 
 async def look(session: Session, key: Key, reader: Callable[[SortedSet], T]) -> T:
-    """As `elements.look`."""
+    """Read a sorted set, and apply `reader` to it. `reader` may run several times."""
     return await elements.look(session, key, SORTED_SET, lambda found: reader(_sorted(session, key, found)))
 
 
@@ -60,7 +60,7 @@ def _scores(members: list[Elements]) -> list[float | None]:
 
 
 async def rank(session: Session, key: Key, member: bytes, reverse: bool) -> tuple[int, float] | None:
-    """How many members come before this one, and its score."""
+    """Return a member's rank and score, or None if it is absent."""
 
     def reader(found: SortedSet) -> tuple[int, float] | None:
         place, score = found.rank(member), found.score(member)
@@ -78,7 +78,7 @@ def _sorted(session: Session, key: Key, found: Members) -> SortedSet:
 
 
 async def assign(session: Session, key: Key, entries: Iterable[Entry], conditions: int = ALWAYS) -> tuple[int, int]:
-    """Returns how many members are new, and how many others have a new score."""
+    """Set scores. Returns how many members are new, and how many others have a new score."""
     members = ((member, score_of(score)) for score, member in entries)
     outcomes = await elements.assign(session, key, SORTED_SET, members, conditions)
     return outcomes.count(ADDED), outcomes.count(CHANGED)
@@ -126,14 +126,14 @@ def _members(entries: Iterable[Entry]) -> list[elements.Member]:
 
 
 class ByRank(NamedTuple):
-    """Both ends are included. Negative ranks count from the end."""
+    """A range of ranks. Both ends are inclusive, and negative ranks count from the end."""
 
     first: int
     last: int
     reverse: bool = False
 
     def span(self, found: SortedSet) -> range:
-        """The ranks."""
+        """Return the ascending ranks that this range covers in `found`."""
         count = len(found)
         low = max(self.first + count if self.first < 0 else self.first, 0)
         high = min(self.last + count if self.last < 0 else self.last, count - 1)
@@ -147,7 +147,7 @@ class ByRank(NamedTuple):
 
 
 class Between(NamedTuple):
-    """Between two scores or two names. A negative `limit` is none."""
+    """A range between two scores or two names. A negative `limit` means no limit."""
 
     low: Place
     high: Place
@@ -157,7 +157,7 @@ class Between(NamedTuple):
     limit: int = -1
 
     def span(self, found: SortedSet) -> range:
-        """The ranks, or the positions in the order of the names."""
+        """Return the positions that this range covers in `found`, in the order of scores or of names."""
         begin, end = map(found.name_index if self.by_name else found.score_index, (self.low, self.high))
         if not 0 <= self.offset < end - begin:
             return range(0)
@@ -174,7 +174,7 @@ Range = ByRank | Between
 
 
 async def entries_in(session: Session, key: Key, chosen: Range, to_write: bool = False) -> list[Entry]:
-    """Other requests run while a long range is read. `to_write`: one write will change all these members."""
+    """Read the entries in a range, in steps if it is long. With `to_write`, they must be few enough for one write."""
     members = await elements.members_of(session, key, SORTED_SET, before_write=to_write)
     return await _entries_of(session, key, members, chosen, to_write)
 
@@ -200,7 +200,8 @@ def _size_of(entries: Sequence[Entry]) -> int:
 
 @read_modify_write
 async def remove_range(session: Session, key: Key, chosen: Range) -> int:
-    if session.workspace is not None:  # Elsewhere, a rewrite would remove what others have added meanwhile.
+    # Outside a transaction, a rewrite would remove what other clients have added since the read.
+    if session.workspace is not None:
         members = await elements.members_of(session, key, SORTED_SET)
         found = _sorted(session, key, members)
         span, size = await paged_reads.fetching(session.store, lambda: (chosen.span(found), len(found)))
@@ -220,7 +221,7 @@ async def remove_range(session: Session, key: Key, chosen: Range) -> int:
 
 
 def _scores_within(chosen: Range, entries: list[Entry]) -> tuple[float, float]:
-    """The lowest and the highest score that belong to an ascending range, in which these `entries` were found."""
+    """Return the lowest and highest score that the ascending range `chosen` covers, given the `entries` found in it."""
     if isinstance(chosen, ByRank):
         return -inf if chosen.first == 0 else entries[0][0], inf if chosen.last == -1 else entries[-1][0]
     low, high = cast(float, chosen.low.value), cast(float, chosen.high.value)
@@ -243,7 +244,7 @@ async def store_range(session: Session, target: Key, source: Key, chosen: Range)
 
 
 class _RangeInPlace(NamedTuple):
-    """Implements `in_place.Source`."""
+    """The `in_place.Source` of a ZRANGESTORE into its own source."""
 
     session: Session
     key: Key
@@ -267,7 +268,8 @@ COMBINABLE: Final = SET + SORTED_SET
 
 
 class Combination(NamedTuple):
-    """Multiply the scores of each key by its weight, and combine the keys from the first to the last."""
+    """The arguments of ZUNION, ZINTER or ZDIFF. Each key's scores are multiplied by its weight before they are
+    combined."""
 
     keys: Sequence[Key]
     weights: Sequence[float]
@@ -276,7 +278,7 @@ class Combination(NamedTuple):
 
 
 async def combined(session: Session, how: Combination, earlier: algebra.ReadEarlier = algebra.NONE_READ) -> list[Entry]:
-    """In no particular order."""
+    """Combine sorted sets, and return the entries in no particular order."""
 
     def weighted(place: int, part: Elements) -> dict[bytes, float]:
         return {member: rescoring.number(how.weights[place] * score) for score, member in SortedSet(part).entries()}
@@ -297,8 +299,8 @@ async def store_combined(session: Session, target: Key, how: Combination) -> int
 
 
 class _InPlace(algebra.InPlace[float]):
-    """A sum is an increment of the target's score, and a minimum or maximum a conditional assignment. If the target has
-    a weight, the coordinator works out its scores."""
+    """A combination of sorted sets into one of its sources. A sum becomes an increment of the target's score, and a
+    minimum or maximum a conditional assignment. The coordinator applies the target's own weight."""
 
     def __init__(self, session: Session, target: Key, how: Combination) -> None:
         super().__init__(session, target, how.keys, how.operator)
@@ -332,7 +334,8 @@ class _InPlace(algebra.InPlace[float]):
 
 
 def _can_add(own: Elements, amount: float) -> bool:
-    """False if infinities cancel each other, or a much larger partial sum would round the amount away."""
+    """True if an increment gives the right sum. It does not if infinities cancel, or a much larger partial sum absorbs
+    it."""
     assigned = [element for element in own if amount_in(element.value) is None]
     base = cast(float, value_of(assigned)) if assigned else 0.0
     return isclose(base + (sum(amounts_in(own)) + amount), cast(float, value_of(own)) + amount, rel_tol=1e-14)

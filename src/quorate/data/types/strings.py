@@ -1,9 +1,7 @@
-"""Strings. A reader that wants one value gets the latest sibling, which is the same on every node.
+"""Strings. A reader that wants a single value gets the latest sibling, which is the same on every node.
 
-Conditions need a `conflicts=none` bucket: elsewhere, two concurrent writers could both succeed. In an always-writable
-bucket, the key's coordinator does a patch or a put that keeps the lifetime in one step.
-
-`ttl_ms` and `expiry_ms` are as in `lifetimes`.
+Conditions need a `conflicts=none` bucket, because elsewhere two concurrent writers could both succeed. In an
+always-writable bucket, the key's coordinator applies APPEND, SETRANGE and KEEPTTL in one step.
 """
 
 from __future__ import annotations
@@ -30,21 +28,21 @@ from quorate.node.crdt.elements import COUNTER, EXPIRY, NUMBER_TYPE
 from quorate.node.store import TAKEN_BY_ANOTHER, KeyStore
 
 _TAKES_MAX: Final = 10
-"""How often GETDEL begins again because another client has got its value."""
+"""How often GETDEL tries again after another client has taken the value first."""
 
 Test = Callable[[bytes | None], bool]
-"""A condition on the present value. None: the key is absent."""
+"""A condition on the current value, which is None if the key is absent."""
 
 
 def latest(store: KeyStore, siblings: list[Sibling]) -> Sibling | None:
-    """The sibling that stands for the key. A metric counts how often there were several."""
+    """Return the latest sibling, and count a conflict in the metrics if there are several."""
     if len(siblings) > 1:
         store.count("resp_get_conflict")
     return siblings[-1] if siblings else None
 
 
 def _value(session: Session, found: GetResult) -> bytes | None:
-    """Fails if the key has another type."""
+    """Return the string in `found`, or None. Raises WRONGTYPE if the key has another type."""
     elements.check_type(found, COUNTER)
     sibling = latest(session.store, found.siblings)
     return None if sibling is None else sibling.value
@@ -55,7 +53,7 @@ async def get(session: Session, key: Key) -> bytes | None:
 
 
 async def get_many(session: Session, keys: Sequence[Key]) -> list[bytes | None]:
-    """A key of another type counts as absent."""
+    """Read several strings. A key of another type counts as absent."""
     values: dict[Key, bytes | None] = {}
     copies, total_bytes = Counter(keys), 0
 
@@ -75,7 +73,7 @@ async def get_many(session: Session, keys: Sequence[Key]) -> list[bytes | None]:
 
 
 async def get_range(session: Session, key: Key, first: int, last: int) -> bytes:
-    """Both ends are included. Negative ones count from the end of the value."""
+    """Return a substring. Both ends are inclusive, and negative ones count from the end."""
     value = await get(session, key) or b""
     if last < first < 0:
         return b""
@@ -84,7 +82,7 @@ async def get_range(session: Session, key: Key, first: int, last: int) -> bytes:
 
 
 async def put(session: Session, key: Key, value: bytes, ttl_ms: int = BUCKET, condition: int = ALWAYS) -> bool:
-    """Replace whatever the key holds. `condition`: `IF_ABSENT` or `IF_PRESENT`. Returns whether it was met."""
+    """Replace whatever the key holds. Returns whether the `condition`, `IF_ABSENT` or `IF_PRESENT`, was met."""
     _check(session, key, value, condition != ALWAYS)
     return (await session.put(PutRequest(*key, value, ttl_ms=ttl_ms, condition=condition))).done
 
@@ -141,16 +139,16 @@ class SetOptions(NamedTuple):
     condition: int = ALWAYS
     test: Test | None = None
     get: bool = False
-    """Return the old value."""
+    """True if the command returns the old value."""
     expiry_ms: int = 0
-    """Unix milliseconds. If it is set, it takes the place of `ttl_ms`."""
+    """The expiry in Unix milliseconds. If it is set, it overrides `ttl_ms`."""
 
     def expiry(self, now_ms: int) -> int:
         return self.expiry_ms or expiry_after(self.ttl_ms, now_ms)
 
 
 async def put_with(session: Session, key: Key, value: bytes, options: SetOptions) -> bool | bytes | None:
-    """Returns the old value if the options ask for it, or else whether the value was written."""
+    """Run SET with options. Returns the old value if the options ask for it, or else whether the value was written."""
     _check(session, key, value, options.condition != ALWAYS or options.test is not None)
     if options.keep_lifetime and session.coordinates_edits(key):
         require(session.account, Need.READ, key[0])
@@ -192,7 +190,7 @@ async def delete_if(session: Session, key: Key, test: Test) -> bool:
 
 
 async def append(session: Session, key: Key, suffix: bytes) -> int:
-    """Returns the new length."""
+    """Append `suffix`, and return the new length."""
     if session.coordinates_edits(key):
         return await _patch(session, key, -1, suffix)
     return await edit(session, key, lambda value: value + suffix, creates=True, rewrites=True)
@@ -227,8 +225,8 @@ async def edit(
 ) -> int:
     """Replace the value with `change(value)`, and return the new length. `change` may be called several times.
 
-    Keeps the key's own lifetime and the content type. `creates`: also write if the key is absent. `rewrites`: also
-    write an unchanged value, as a patch does, which renews the bucket's `ttl`.
+    The key keeps its own TTL and its content type. With `creates`, an absent key is created. With `rewrites`, an
+    unchanged value is written too, which restarts the bucket's `ttl`.
     """
     found = await session.get_before_write(key)
     old = _value(session, found)

@@ -93,5 +93,5 @@ def _table(commands: list[Command]) -> dict[bytes, Command]:
 
 
 ALL_COMMANDS = {**_table([command for module in _MODULES for command in module.COMMANDS]), **connection.HTTP}
-"""By name in upper case."""
+"""All commands, by name in upper case."""
 COMMANDS_BEFORE_AUTHENTICATION = {**_table(connection.BEFORE_AUTHENTICATION), **connection.HTTP}

@@ -21,7 +21,7 @@ _NUMBER_MAX: Final = (1 << 63) - 1
 
 
 def slowlog(connection: RespConnection, arguments: list[bytes]) -> None:
-    """SLOWLOG GET [count] | LEN | RESET, of this node."""
+    """SLOWLOG GET [count] | LEN | RESET. It covers only this node."""
     log, action = connection.server.command_log, arguments[1].upper()
     if action == b"GET":
         count = integer(arguments[2], "the count", -1, _NUMBER_MAX) if len(arguments) == 3 else 10
@@ -41,12 +41,12 @@ def slowlog(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def log_settings(log: CommandLog) -> dict[str, int]:
-    """The slow log's part of CONFIG GET."""
+    """Return the slow log's settings, for CONFIG GET."""
     return {_THRESHOLD: round(1000 * log.slow_ms), _LENGTH: log.entries_max}
 
 
 def change_settings(connection: RespConnection, changes: dict[str, str]) -> None:
-    """CONFIG SET: changes all settings, or raises `CallerError` and changes none."""
+    """Apply CONFIG SET: change all the settings, or raise `CallerError` and change none."""
     log = connection.server.command_log
     own = log_settings(log)
     wanted = {name: changes.get(name, str(value)).encode() for name, value in own.items()}
@@ -59,7 +59,7 @@ def change_settings(connection: RespConnection, changes: dict[str, str]) -> None
 
 
 async def memory(call: Call, arguments: list[bytes]) -> bytes:
-    """MEMORY USAGE key [SAMPLES count]. The size is known without samples."""
+    """MEMORY USAGE key [SAMPLES count]. SAMPLES is ignored, because the exact size is stored."""
     options = arguments[3:]
     if arguments[1].upper() != b"USAGE" or (options and (len(options) != 2 or options[0].upper() != b"SAMPLES")):
         raise CallerError("syntax error: use MEMORY USAGE key [SAMPLES count]")

@@ -39,7 +39,7 @@ def kv_status(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def kv_staleness(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.STALENESS [bucket]`: how soon reads see writes; without a bucket, where the defaults hold."""
+    """KV.STALENESS [bucket] estimates how soon reads see writes. Without a bucket, it uses the default quorums."""
     bucket = arguments[1] if len(arguments) == 2 else b""
     if len(arguments) == 2:
         check_bucket_name(bucket)
@@ -66,12 +66,10 @@ def kv_keys(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def kv_ring(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.RING [version]`: the ring with all that is in it and the defaults' n, or null if the client's version of it
-    is not older.
+    """KV.RING [version] returns the ring as JSON, or null if the client's version is current.
 
-    Our clients go by `dynamo.ring.metadata.read_ring` of it. How many replicas the keys of most buckets have was
-    decided with the ring, and does not follow from its members once these have changed. With several regions, the
-    defaults also say which of them keep most buckets.
+    It adds the default n, which clients cannot derive from the members, and with several regions all default
+    properties.
     """
     known = integer(arguments[1], "the version", 0, _RING_VERSION_MAX) if len(arguments) == 2 else -1
     if len(arguments) == 1:
@@ -88,11 +86,11 @@ def kv_ring(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def kv_cluster(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.CLUSTER [UNORDERED] [TIMEOUT ms@clock]`: the cluster's id. Our clients ask on every new connection, so as to
-    notice another cluster, and so that the node has seen their clock before the first write comes.
+    """KV.CLUSTER [UNORDERED] [TIMEOUT ms@clock] returns the cluster's id.
 
-    After UNORDERED, commands of this connection on the same key do not wait for each other. Our clients share a
-    connection among many tasks, and each task waits for its replies.
+    The Python clients send it on each new connection, to detect a wrong cluster and to show the node their clock.
+    UNORDERED turns off the ordering of commands on the same key, for clients that share a connection among independent
+    tasks.
     """
     options = parse_options(arguments, 1, _CLUSTER_OPTIONS)
     connection.time_left(options.get(b"TIMEOUT", NO_LIMIT))
@@ -116,7 +114,7 @@ def kv_bucket(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def kv_defaults(connection: RespConnection, arguments: list[bytes]) -> None:
-    """The same of what holds for all buckets that say nothing else: `KV.DEFAULTS n=3`."""
+    """Show or change the default properties of buckets: `KV.DEFAULTS n=3`."""
     _properties(connection, DEFAULTS, arguments[1:])
 
 
@@ -140,7 +138,7 @@ def _properties(connection: RespConnection, bucket: bytes, arguments: list[bytes
 
 
 def kv_repair(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.REPAIR START [bucket]` begins a pass of anti-entropy on this node, `KV.REPAIR STATUS` tells of it."""
+    """KV.REPAIR START [bucket] begins a pass of anti-entropy on this node, and KV.REPAIR STATUS shows its progress."""
     action = arguments[1].upper()
     bucket = arguments[2] if len(arguments) == 3 else b""
     if action not in (b"START", b"STATUS") or (action == b"STATUS" and bucket):

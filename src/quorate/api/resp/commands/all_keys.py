@@ -1,11 +1,10 @@
 """Commands on all keys of a database that the user may read: SCAN, KEYS, DBSIZE, RANDOMKEY, FLUSHDB and FLUSHALL.
 
-Every node lists all keys, as a plain client expects. A cluster client scans every node, and its connections look like
-any others. So it has to ask for each node's own slots only, with a client name: most clients can set one on all their
-connections, and none can add an option to the scans that it spreads over the nodes.
+Every node lists all keys, as a plain client expects. A cluster client scans every node, and would get duplicates. It
+can ask for each node's own slots with a client name, which most libraries can set on all their connections.
 
-FLUSHDB deletes what the user may write in the selected database. Rejected: to flush only the default bucket in database
-0. `SET shop:1:x` is in bucket `shop`, and would survive the FLUSHDB of a cache with that prefix.
+FLUSHDB deletes every bucket of the database that the user may write. Otherwise `shop:1:x`, which is in the bucket
+`shop`, would survive the flush of a cache with that prefix.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ from quorate.node.store import Admin
 LISTED_KEYS_MAX: Final = 10_000
 """DBSIZE lists this many keys with a quorum. If there are more, it has the replicas count them."""
 _OWN_SLOTS: Final = b"@slots"
-"""The end of the name of a client that scans every node."""
+"""A client whose name has this suffix gets only the keys in this node's slots from SCAN."""
 
 
 def _pattern(call: Call, text: bytes = b"*") -> KeyPattern:
@@ -43,7 +42,7 @@ def _pattern(call: Call, text: bytes = b"*") -> KeyPattern:
 
 
 def _own_slots(call: Call) -> bytes:
-    """A byte for each slot: 1 if CLUSTER SLOTS names this node for it."""
+    """Return one byte per slot, which is 1 if CLUSTER SLOTS assigns the slot to this node."""
     server, owned = call.connection.server, bytearray(SLOTS)
     for found in server.topology.view().ranges_of(server.store.self_number()):
         owned[found.first : found.last + 1] = b"\1" * (found.last + 1 - found.first)
@@ -58,7 +57,7 @@ async def scan(call: Call, arguments: list[bytes]) -> bytes:
     pattern = _pattern(call, options.get(b"MATCH", b"*"))
     type_name = options.get(b"TYPE", b"").decode("latin-1").lower()
     owned = _own_slots(call) if connection.name.endswith(_OWN_SLOTS) else b""
-    # If the slots change, the cursor becomes invalid: to continue would miss keys.
+    # The cursor becomes invalid if the slots change, because continuing would miss keys.
     cursors, subject = connection.server.scan_cursors, b"*%d %d" % (connection.database, xxh3_64_intdigest(owned))
     cursor = await cursors.text_of(call, subject, begin)
     names, cursor = await listing.scan(call, pattern, cursor, options.get(b"COUNT", 10), type_name)
@@ -87,7 +86,7 @@ async def dbsize(call: Call, arguments: list[bytes]) -> bytes:
 async def _drop(call: Call, buckets: list[bytes]) -> bool:
     result: Admin | Failure = await steps.Wait(partial(call.connection.server.store.flush_buckets, buckets))
     if isinstance(result, Failure) and result.kind == "unknown":
-        raise Failed(result)  # It may still take effect, and would then delete keys that were written after an OK.
+        raise Failed(result)  # The flush may still take effect, and would then delete keys written after an OK.
     return not isinstance(result, Failure)
 
 

@@ -1,7 +1,6 @@
-"""KV.BACKUP and KV.RESTORE: what `quorate backup` and `quorate restore` ask of each node.
+"""KV.BACKUP and KV.RESTORE, which `quorate backup`, `restore` and `bucket load` send to each node.
 
-A node writes to a folder that its operator names. So this is as powerful as access to the node's files, as far as its
-user may write, and clients have to authenticate as for everything else.
+KV.BACKUP writes to any folder that the node's process may write, so only admins can run it.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ HOLD_MAX_MS: Final = 60_000
 
 
 def kv_backup(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.BACKUP START folder id [FULL] [REGION]`, `STATUS`, `PAUSE stage`, or `PRUNE folder keep`."""
+    """KV.BACKUP START folder id [FULL] [REGION] | STATUS | PAUSE stage | PRUNE folder keep"""
     backups = _backups(connection)
     match [arguments[1].upper(), *arguments[2:]]:
         case [b"STATUS"]:
@@ -47,11 +46,10 @@ def kv_backup(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.RESTORE BEGIN epoch [bucket]`, then `KV.RESTORE RECORDS bucket:key body …` as often as needed.
+    """KV.RESTORE BEGIN epoch [bucket] starts a restore, and RECORDS name record … sends its batches.
 
-    `KV.RESTORE HOLD milliseconds [bucket]` has this node refuse clients' writes for that long. `KV.RESTORE STAGED id`
-    is `RECORDS` for a staged bucket epoch, and `KV.RESTORE MERGE source` for buckets that may hold keys. `ROWS`
-    and `CHECK` are for `bucket load` (`loads`).
+    STAGED id and MERGE source replace RECORDS for a staged bucket epoch, and for buckets that may already hold keys.
+    HOLD milliseconds [bucket] makes this node refuse clients' writes for that long. ROWS and CHECK serve `bucket load`.
     """
     action, rest, staged, source = arguments[1].upper(), arguments[2:], 0, None
     if action == b"MERGE":
@@ -103,7 +101,7 @@ def _path(folder: bytes) -> str:
 
 
 def _id(name: bytes) -> str:
-    """Its form is checked where files are named after it."""
+    """Check a backup id's length. Its format is checked where files are named after it."""
     if len(name) != ID_BYTES_MAX or not name.isalnum():
         raise CallerError("a backup's id is the time when it was begun, such as 20261223T161500Z")
     return name.decode()

@@ -46,7 +46,7 @@ async def setbit(call: Call, arguments: list[bytes]) -> bytes:
 
 
 def _span(arguments: list[bytes]) -> Span:
-    """[start [end [BYTE | BIT]]]"""
+    """Parse `[start [end [BYTE | BIT]]]`."""
     unit = arguments[2].upper() if len(arguments) > 2 else b"BYTE"
     if len(arguments) > 3 or unit not in (b"BYTE", b"BIT"):
         raise CallerError("syntax error; only BYTE or BIT may follow the start and the end")

@@ -25,7 +25,7 @@ from quorate.node.crdt.elements import LIST, SORTED_SET
 _TIMEOUT_S_MAX: Final = 1e9
 _ENDS: Final = {LIST: (b"LEFT", b"RIGHT"), SORTED_SET: (b"MIN", b"MAX")}
 Encode = Callable[[queues.Popped, bool], list[bytes]]
-"""Gives the parts of the reply that follow the key's name. The second argument: RESP3."""
+"""Encodes the parts of a pop's reply that follow the key's name. The second argument selects RESP3."""
 
 
 def _timeout_ms(text: bytes) -> float:
@@ -67,7 +67,7 @@ def _many(taken: queues.Popped, resp3: bool) -> list[bytes]:
 
 
 def _pop(call: Call, names: list[bytes], kind: bytes, last: bool, count: int, encode: Encode) -> Request:
-    """A pop from the first of these keys that has elements. It does not wait unless it gets a timeout."""
+    """Build a pop from the first of these keys that has elements. It does not block until it is given a timeout."""
     named = [call.key(name) for name in names]
     name_of = dict(zip(reversed(named), reversed(names), strict=True))
 
@@ -85,7 +85,7 @@ def _pop(call: Call, names: list[bytes], kind: bytes, last: bool, count: int, en
 
 
 def _single(name: str, kind: bytes, last: bool, which: str) -> Command:
-    """The command, key [key …] and timeout"""
+    """Define a command of the form `BLPOP key [key …] timeout`."""
 
     def parse(call: Call, arguments: list[bytes]) -> Request:
         return _pop(call, arguments[1:-1], kind, last, 1, _one)._replace(timeout_ms=_timeout_ms(arguments[-1]))
@@ -95,7 +95,7 @@ def _single(name: str, kind: bytes, last: bool, which: str) -> Command:
 
 
 def _multiple(call: Call, arguments: list[bytes], kind: bytes) -> Request:
-    """`arguments`: numkeys key [key …] end [COUNT n]"""
+    """Parse `numkeys key [key …] end [COUNT n]`."""
     at = 1 + _positive(arguments[0], "numkeys")
     if at >= len(arguments):
         raise CallerError("syntax error; there are fewer keys than announced")
@@ -108,7 +108,7 @@ def _multiple(call: Call, arguments: list[bytes], kind: bytes) -> Request:
 
 
 def _blocking_multiple(name: str, kind: bytes, summary: str, group: str) -> Command:
-    """The command, timeout, and the arguments of LMPOP or ZMPOP"""
+    """Define BLMPOP or BZMPOP, which take a timeout followed by the arguments of LMPOP or ZMPOP."""
 
     def parse(call: Call, arguments: list[bytes]) -> Request:
         return _multiple(call, arguments[2:], kind)._replace(timeout_ms=_timeout_ms(arguments[1]))

@@ -1,4 +1,4 @@
-"""KV.SIZES, KV.DROP and KV.SWAP: how `quorate bucket` lists, deletes and replaces buckets."""
+"""KV.SIZES, KV.DROP and KV.SWAP, with which `quorate bucket` lists, deletes and replaces buckets."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _STEPS: Final[dict[tuple[bytes, int], BucketEpochStep]] = {
     (b"ROLLBACK", 3): "rollback",
     (b"PRUNE", 3): "prune",
 }
-"""By the subcommand and the number of arguments."""
+"""The step that KV.SWAP takes, by its subcommand and number of arguments."""
 _SIZES_OPTIONS: Final[dict[bytes, Convert]] = {
     b"BUCKET": bytes,
     b"CURSOR": cursor,
@@ -66,9 +66,9 @@ def kv_drop(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def kv_swap(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.SWAP STAGE|ROLLBACK|PRUNE bucket [FORCE]`, `KV.SWAP COMMIT|CANCEL bucket id [FORCE]`
+    """KV.SWAP STAGE | ROLLBACK | PRUNE bucket [FORCE], or KV.SWAP COMMIT | CANCEL bucket id [FORCE]
 
-    An empty name stands for all.
+    An empty name stands for all buckets.
     """
     arguments, force = _without_force(arguments, 3)
     step = _STEPS.get((arguments[1].upper(), len(arguments)))

@@ -1,4 +1,4 @@
-"""CLUSTER: the ring posing as a Redis Cluster, for clients that learn where to send each key."""
+"""CLUSTER, which presents the ring as a Redis Cluster, so that clients can send each key to one of its replicas."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def _shards(_: RespConnection, view: View) -> list[Any]:
 
 
 def _nodes(connection: RespConnection, view: View) -> str:
-    """One line a member: id, address@bus-port, flags, master, ping, pong, epoch, link state, slots."""
+    """Return one line per member: id, address@bus-port, flags, master, ping, pong, epoch, link state and slots."""
     lines = []
     self_number = connection.store.self_number()
     for member in view.ring.members:
@@ -99,7 +99,7 @@ def _info(_: RespConnection, view: View) -> str:
 
 
 def _my_id(connection: RespConnection, view: View) -> str:
-    """Also of a node that joins and is not read yet, or that has left and still forwards."""
+    """Return this node's id, even if the node is still joining or has already left."""
     number = connection.store.self_number()
     ring = connection.store.ring()
     departed = ring.departed if isinstance(ring, StagedRing) else []

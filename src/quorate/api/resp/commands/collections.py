@@ -1,5 +1,4 @@
-"""Commands that several types of collection share, such as HLEN, SCARD and ZCARD. `kind` is from
-`node.crdt.elements`."""
+"""Builds the commands that several collection types share, such as HLEN, SCARD and ZCARD. `kind` selects the type."""
 
 from __future__ import annotations
 
@@ -51,7 +50,7 @@ def counting_common(kinds: bytes) -> DataCommand:
 
 
 def sampling(kind: bytes, option: bytes = b"", encode: Callable[[Any, bool], bytes] | None = None) -> DataCommand:
-    """SRANDMEMBER, HRANDFIELD or ZRANDMEMBER key [count [option]]. With the option, `encode` gives each value."""
+    """SRANDMEMBER, HRANDFIELD or ZRANDMEMBER key [count [option]]. With the option, `encode` encodes each value."""
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         with_values = encode is not None and len(arguments) == 4 and arguments[3].upper() == option
@@ -59,7 +58,7 @@ def sampling(kind: bytes, option: bytes = b"", encode: Callable[[Any, bool], byt
         found = await elements.random_members(call, call.key(arguments[1]), kind, 1 if count is None else count)
         if count is None:
             return replies.optional(found[0][0] if found else None, call.resp3)
-        if count < 0:  # Different members are within the limit of a read.
+        if count < 0:  # Only a sample with repetitions can be larger than the collection that was read.
             await _check_sizes(call, found, with_values)
         if encode is None or not with_values:
             return await long_replies.array(call, found, lambda one: replies.bulk(one[0]))
@@ -82,7 +81,7 @@ async def _check_sizes(call: Call, found: list[elements.Member], with_values: bo
 
 
 def count_of(arguments: list[bytes], least: int) -> int | None:
-    """The count in `command key [count]`."""
+    """Parse the optional count in `command key [count]`."""
     if len(arguments) > 3:
         raise CallerError("syntax error; after the key, only a count may stand")
     wording = NOT_AN_INTEGER if least else NEGATIVE
@@ -91,7 +90,7 @@ def count_of(arguments: list[bytes], least: int) -> int | None:
 
 
 def scanning(kind: bytes, encode: Callable[[Any, bool], bytes] | None = None) -> DataCommand:
-    """SSCAN, HSCAN or ZSCAN key cursor [MATCH pattern] [COUNT n]. `encode` gives each member's value."""
+    """SSCAN, HSCAN or ZSCAN key cursor [MATCH pattern] [COUNT n]. `encode` encodes each member's value."""
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         cursors, subject = call.connection.server.scan_cursors, kind + call.connection.present_name(arguments[1])

@@ -12,11 +12,11 @@ if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
 
 PROGRESS_MS: Final = 200.0
-"""While a compaction runs, STATUS replies after this time, so that clients can ask in a loop."""
+"""During a compaction, KV.COMPACT STATUS delays its reply by this long, so that clients can poll in a loop."""
 
 
 def kv_compact(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.COMPACT START` begins a compaction of this node's store. It and `KV.COMPACT STATUS` return the progress."""
+    """KV.COMPACT START | STATUS. START begins a compaction of this node's store, and both return its progress."""
     action, compactions = arguments[1].upper(), connection.server.compactions
     if action not in (b"START", b"STATUS"):
         raise CallerError("KV.COMPACT takes START or STATUS")

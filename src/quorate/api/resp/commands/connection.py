@@ -1,8 +1,7 @@
-"""Commands about the connection itself: HELLO, AUTH, CLIENT, PING, ECHO, SELECT, RESET, QUIT and their kin.
+"""Commands on the connection itself, such as HELLO, AUTH, PING, SELECT, RESET and QUIT.
 
-Clients send several commands before they read the first reply. Those after a refused SELECT were meant for another
-database. Executed, they would do something else than was asked. So the connection then refuses all
-commands until a valid SELECT ends that state.
+Commands that are pipelined behind a failed SELECT were meant for another database. So the connection refuses all
+commands until a valid SELECT arrives.
 """
 
 from __future__ import annotations
@@ -22,15 +21,15 @@ if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
 
 REDIS_VERSION = "7.2.0"
-"""Clients choose what to send by this; it is the version whose cluster commands we answer."""
+"""The Redis version that the node reports. Clients choose their commands by it."""
 _USER = b"default"
 _TOO_MANY = "too many wrong passwords on this connection"
 _TURNED_AWAY_AFTER_MS = 5.0
-"""So that a stranger who goes on cannot keep the event loop busy."""
+"""Delays refusals, so that a client that keeps guessing passwords cannot keep the event loop busy."""
 
 
 def hello(connection: RespConnection, arguments: list[bytes]) -> None:
-    """HELLO [2|3 [AUTH user password] [SETNAME name]]: nothing changes unless all of it is right."""
+    """HELLO [2|3 [AUTH user password] [SETNAME name]]. If any part fails, nothing changes."""
     connection.client_release = first_release.LATER
     resp3 = connection.resp3
     if len(arguments) > 1:
@@ -89,8 +88,8 @@ def auth(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def _log_in(connection: RespConnection, user: bytes, password: bytes, accepted: Callable[[], bytes]) -> None:
-    """Judge credentials; if they are right, answer what `accepted` gives. Until then, the connection runs no further
-    command: clients send some without waiting for this reply, and they depend on it."""
+    """Check credentials, and reply with `accepted()` if they are valid. Later commands wait, since clients pipeline
+    commands that depend on the login."""
     logins, pending = connection.server.logins, connection.pending_reply()
     connection.runs_alone = True
 
@@ -178,7 +177,7 @@ def echo(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def agree(connection: RespConnection, arguments: list[bytes]) -> None:
-    """READONLY, READWRITE, ASKING: there is no difference here, for any node answers for any key."""
+    """Accept READONLY, READWRITE or ASKING. They change nothing, because any node serves any key."""
     connection.reply(replies.OK)
 
 
@@ -219,7 +218,8 @@ def quit_(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def not_http(connection: RespConnection, arguments: list[bytes]) -> None:
-    """Lines of an HTTP request. A web page can make a browser send one here; its body must not be run as commands."""
+    """Close a connection that sends an HTTP request. A web page can make a browser send one, and its body must not run
+    as commands."""
     connection.reply(replies.error("ERR", "this is the Redis protocol port; HTTP has its own port"))
     connection.close_after_replies()
 
@@ -233,7 +233,7 @@ BEFORE_AUTHENTICATION: list[Command] = [
 ENDING = {
     command.name.upper().encode(): command for command in BEFORE_AUTHENTICATION if command.name in ("quit", "reset")
 }
-"""They leave any state that a connection is in."""
+"""The commands that work in every state of a connection."""
 _SELECT = Command("select", select, 2, 2, "Choose a database", CONNECTION, group="connection")
 _AFTER_SELECT: dict[bytes, Command] = {b"SELECT": _SELECT, **ENDING}
 HTTP: dict[bytes, Command] = {

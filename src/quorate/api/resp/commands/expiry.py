@@ -1,4 +1,4 @@
-"""Commands on lifetimes: TTL, EXPIRE, PERSIST, GETEX and their variants."""
+"""Commands on TTLs: TTL, EXPIRE, PERSIST, GETEX and their variants."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _LIFETIMES_MAX: Final = {b"EX": TTL_S_MAX, b"PX": TTL_MS_MAX, b"EXAT": _UNIX_MS_
 
 
 def invalid_time(command: bytes) -> str:
-    """Redis's words for a lifetime that is out of range."""
+    """Return Redis's error text for a TTL that is out of range."""
     return f"invalid expire time in '{command.decode().lower()}' command"
 
 
@@ -41,7 +41,7 @@ _EXCLUSIVE: Final = [*_LIFETIMES_MAX, b"KEEPTTL", b"PERSIST"]
 
 
 def ttl_of(options: dict[bytes, Any], now_ms: int) -> int:
-    """The ttl (`data.lifetimes`) that the options of SET or GETEX ask for."""
+    """Return the TTL in milliseconds that the options of SET or GETEX request, or `NEVER` or `BUCKET`."""
     given = [name for name in _EXCLUSIVE if name in options]
     if len(given) > 1:
         raise CallerError(f"syntax error: options {given[0].decode()} and {given[1].decode()} exclude each other")
@@ -52,13 +52,13 @@ def ttl_of(options: dict[bytes, Any], now_ms: int) -> int:
 
 
 def expiry_of(options: dict[bytes, Any]) -> int:
-    """The Unix milliseconds that EXAT or PXAT ask for, or 0."""
+    """Return the expiry in Unix milliseconds that EXAT or PXAT requests, or 0."""
     expiry_ms: int = options.get(b"PXAT", 0) or 1000 * options.get(b"EXAT", 0)
     return expiry_ms
 
 
 def _lifetime(shown: Callable[[int, int], int]) -> DataCommand:
-    """`shown(expiry_ms, now_ms)` is the reply for a key that expires."""
+    """Build a command like TTL. For a key that expires, it replies with `shown(expiry_ms, now_ms)`."""
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         expiry_ms = await expiry.get(call, call.key(arguments[1]))

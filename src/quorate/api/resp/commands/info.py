@@ -88,7 +88,7 @@ def _commands(server: RespListener, account: Account) -> Fields:
 
 
 def _keyspace(server: RespListener, account: Account) -> Fields:
-    """Like DBSIZE, it covers the whole cluster, and the buckets that the user may read."""
+    """Return the key counts of each database, across the cluster, for the buckets that the user may read."""
     databases: dict[int, list[BucketSize]] = {}
     for size in server.key_counts.sizes:
         if account.reads(size.name):

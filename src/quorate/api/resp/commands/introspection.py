@@ -1,4 +1,4 @@
-"""COMMAND, CONFIG and TIME: what clients and tools ask a Redis about itself. Cluster clients route by COMMAND."""
+"""COMMAND, CONFIG and TIME, with which clients and tools inspect the server."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 _PATTERN_BYTES_MAX = 256
 _PATTERNS_MAX = 64
 _ENTRIES_MAX = 4_096
-"""Encoded descriptions of commands. Each cluster client asks for all when it connects."""
+"""Size of the cache of encoded command descriptions. Each cluster client requests all of them when it connects."""
 
 
 _KEYSPACE_EVENTS: Final = "notify-keyspace-events"
@@ -32,7 +32,7 @@ _REFUSED = {name.decode().lower(): reason for name, reason in REASONS.items()}
 def command(connection: RespConnection, arguments: list[bytes]) -> None:
     """COMMAND [INFO | DOCS [name …] | COUNT | LIST [FILTERBY PATTERN pattern] | GETKEYS command …]
 
-    Refused commands are listed, too, with the reason.
+    Unsupported commands are listed too, and DOCS gives the reason.
     """
     table = {entry.name: entry for name, entry in connection.commands.items() if name.lower() == entry.name.encode()}
     known: dict[str, Command | None] = {**table, **dict.fromkeys(_REFUSED)}
@@ -73,12 +73,12 @@ def _listed(names: list[str], options: list[str]) -> list[str]:
 
 @lru_cache(maxsize=_ENTRIES_MAX)
 def _entry(name: str, entry: Command | None) -> bytes:
-    """None: it is refused. Cluster clients do not send a command that is missing here, or that has no key, so their
-    users would not see the reason. All nodes refuse it, so the position of the key need not be right."""
+    """Encode a command's description. An unsupported command (`entry` is None) claims to have a key, because cluster
+    clients would otherwise not send it, and their users would not see the reason."""
     about: list[Any] = [name, -1, [], 1, 1, 1]
     if entry is not None:
         about = [name, entry.arity, entry.flags, entry.first_key, entry.last_key, entry.key_step]
-    return replies.encode([*about, [], [], [], []], resp3=False)  # The same in both protocols.
+    return replies.encode([*about, [], [], [], []], resp3=False)  # This encoding is valid in both protocols.
 
 
 def _docs(name: str, entry: Command | None) -> dict[str, Any]:
@@ -97,14 +97,14 @@ def _keys_of(entry: Command | None, arguments: list[bytes]) -> list[bytes]:
 
 
 def config(connection: RespConnection, arguments: list[bytes]) -> None:
-    """GET patterns, or SET names and values: what an operator can change while the node runs."""
+    """CONFIG GET pattern …, or CONFIG SET name value … for the settings that can change while the node runs."""
     action, server = arguments[1].upper(), connection.server
     if action == b"SET" and len(arguments) > 3 and len(arguments) % 2 == 0:
         texts = [argument.decode("utf-8", "replace") for argument in arguments[2:]]
         if _KEYSPACE_EVENTS in [name.lower() for name in texts[::2]]:
             if len(texts) > 2 or not server.store.indexes.feeds():
                 raise CallerError("keyspace events are sent for buckets that have a change feed: run `quorate feed on`")
-            connection.reply(replies.OK)  # All events are sent in any case.
+            connection.reply(replies.OK)  # A change feed sends all its events, whichever classes the client asks for.
             return
         change_settings(connection, {name.lower(): value for name, value in zip(texts[::2], texts[1::2], strict=True)})
         connection.reply(replies.OK)

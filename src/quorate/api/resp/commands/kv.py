@@ -1,24 +1,18 @@
-"""KV.GET, KV.PUT, KV.DEL: the store as it is, with contexts and siblings.
-
-A context travels as an opaque token and belongs to one key. A put or delete with a context replaces what its reader has
-seen; without one it replaces everything that is there. The empty string stands for "nothing seen": a put with it leaves
-its value beside what is there.
+"""KV.GET, KV.PUT and KV.DEL: Dynamo's interface, with contexts and siblings.
 
     KV.GET key [R n] [TIMEOUT ms] [LIFETIMES]    -> [context, [[value, content-type, written, expires] ...]]
     KV.PUT key value [TTL s | PXAT unix-ms] [TYPE content-type] [the options of KV.DEL]  -> context
     KV.DEL key [CTX c] [W n] [OP id] [STRICT] [TIMEOUT ms] [IF condition]                -> context
 
-KV.GET lists the oldest sibling first. `written` and `expires` are Unix milliseconds; 0: the value never expires.
-Clients of the first release get rows without `expires` (see `first_release`).
-`LIFETIMES` appends to each row 1 if the value follows the bucket's `ttl`, or 0 if its lifetime is its own. Rejected:
-always appending that, because released clients demand an exact number of elements.
-`TIMEOUT ms@clock` also says when the client sent the command, by its own clock.
+A context is an opaque token for one key. A write with a context replaces the versions that its client has read, and a
+write without one replaces all. The empty context replaces none, so its value becomes a sibling.
 
-In a `conflicts=none` bucket, `IF ABSENT`, `IF PRESENT` and `IF context` make a write conditional; the last one: if
-nothing was written since the get or put that gave the context. If the condition is not met, the reply is what KV.GET
-replies: an array and not a context. So the writer can decide again without another read. Rejected: an error, whose line
-has no room for the value. In such a bucket, `CTX` means the same as `IF context`: there are no siblings that could keep
-what the writer has not seen.
+KV.GET lists the oldest sibling first. Its times are Unix milliseconds, and `expires` is 0 for never. `LIFETIMES`
+appends 1 to a row if the value uses the bucket's `ttl`, and else 0. It is an option because released clients expect an
+exact number of elements.
+
+In a `conflicts=none` bucket, `IF ABSENT`, `IF PRESENT` and `IF context` make a write conditional, and `CTX` means `IF
+context`. If the condition fails, the reply is that of KV.GET, so the client can retry without another read.
 """
 
 from __future__ import annotations
@@ -55,7 +49,7 @@ if TYPE_CHECKING:
 
 
 def session_for(pending: PendingReply) -> Session:
-    """For the steps of a command whose rights have been checked."""
+    """Return a session without a check of rights, for a command that has passed that check already."""
     return Session(pending.connection.server.database)
 
 
@@ -112,7 +106,7 @@ class PendingKvPut(PendingReply):
 
 
 def got(result: GetResult) -> bytes:
-    """The reply to KV.GET."""
+    """Encode the reply to KV.GET."""
     token = context_token(result.context)
     siblings = result.siblings or siblings_of(result)
     if len(siblings) == 1:
@@ -163,7 +157,7 @@ def _get(connection: RespConnection, request: GetRequest, pending: PendingKvGet)
 
 
 def _answered_in_first_form(connection: RespConnection, request: GetRequest, limit: TimeLimit) -> bool:
-    """Start the get and return True if the client is that of the first release."""
+    """If the client belongs to the first release, start the get with that release's reply format, and return True."""
     connection.client_release = first_release.after_get(connection.client_release, limit)
     if connection.client_release < first_release.FIRST:
         return False
@@ -176,7 +170,7 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
     value = arguments[2]
     if len(value) > connection.server.value_bytes_max:
         kind = parse_options(arguments, 3, _PUT_OPTIONS).get(b"TYPE", "")
-        if not is_typed(kind):  # The parser has judged those (`typed_values.fits`).
+        if not is_typed(kind):  # The parser has already checked the size of a collection.
             connection.server.database.check_value(value)
     if len(arguments) == 3:
         request = PutRequest(bucket, key, value)
@@ -212,7 +206,7 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def with_exact_expiry(request: PutRequest, options: dict[bytes, Any], now_ms: int) -> PutRequest:
-    """`request` with the option PXAT. Raises `CallerError`."""
+    """Apply the option PXAT to `request`. Raises `CallerError`."""
     if b"TTL" in options:
         raise CallerError("syntax error: options TTL and PXAT exclude each other")
     return expiring_at(request, options[b"PXAT"], now_ms)
@@ -248,7 +242,7 @@ def kv_del(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def _may_stage(connection: RespConnection) -> bool:
-    """Only admins reach the bucket epoch that a load is filling. Replies if this user is none."""
+    """True if the user is an admin, who may access the staged epoch of a bucket. Otherwise reply with an error."""
     account = connection.account
     if not account.everything:
         connection.server.logins.audit.denied(account.name, connection.address, "staged")
@@ -257,7 +251,7 @@ def _may_stage(connection: RespConnection) -> bool:
 
 
 def _as_repeat(connection: RespConnection, request: PutRequest, limit_ms: int, age_ms: int) -> PutRequest:
-    """`request` as a repeat that had this age when the client sent it with this time limit."""
+    """Mark `request` as a retry. `age_ms` and `limit_ms` are its age and time limit when the client sent it."""
     if age_ms == AGE_UNKNOWN and not _is_conditional(connection, request):
         age_ms = AGE_ASSUMED
     elif age_ms >= 0:
@@ -272,7 +266,7 @@ def _is_conditional(connection: RespConnection, request: PutRequest) -> bool:
 
 
 def put(connection: RespConnection, request: PutRequest) -> None:
-    """Put, and answer with the new context."""
+    """Send a put to the store, and reply with the new context."""
     size = len(request.value)
     connection.held_bytes += size
     pending = PendingKvPut(connection, connection.resp3, size)
@@ -282,7 +276,7 @@ def put(connection: RespConnection, request: PutRequest) -> None:
 
 
 def _condition(connection: RespConnection, bucket: bytes, options: dict[bytes, Any]) -> tuple[int, Context | None]:
-    """The condition of a write, and the context that it or CTX has given. Raises `CallerError`."""
+    """Return the condition and the context that the options IF and CTX give a write. Raises `CallerError`."""
     text: bytes | None = options.get(b"IF")
     if text is None:
         seen: Context | None = options.get(b"CTX")

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def kv_level(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.LEVEL SHOW`, `KV.LEVEL RAISE`."""
+    """KV.LEVEL SHOW | RAISE shows or raises the cluster's feature level."""
     action = arguments[1].upper()
     if action == b"SHOW":
         connection.store.feature_level(connection.pending_reply().tell)

@@ -1,4 +1,4 @@
-"""Commands on lists. `blocking` has those that wait."""
+"""Commands on lists. The blocking ones are in `blocking`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def _signed(text: bytes, name: str = "an index") -> int:
 
 
 async def _index(call: Call, arguments: list[bytes]) -> int:
-    """The index of LINDEX or LSET. As in Redis, an invalid one is an error only if the list exists."""
+    """Parse the index of LINDEX or LSET. As in Redis, an invalid index is an error only if the list exists."""
     try:
         return _signed(arguments[2], "the index")
     except CallerError:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 def store_rows(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.RESTORE ROWS bucket id load request rows`"""
+    """KV.RESTORE ROWS bucket id load request rows stores a block of rows for `quorate bucket load`."""
     store, server, bucket = connection.store, connection.server, _staged(arguments)
     load, request = integer(arguments[4], "the load", 0, EPOCH_MASK), integer(arguments[5], "request", 1, REQUESTS_MAX)
     members = store.ring().members
@@ -52,7 +52,7 @@ def store_rows(connection: RespConnection, arguments: list[bytes]) -> None:
     pending = connection.pending_reply()
 
     def on_result(result: Admin | Failure) -> None:
-        # Some replicas may have stored the records, so a repeat needs a new request number.
+        # Some replicas may have stored the records, so a retry needs a new request number.
         is_partial = isinstance(result, Failure) and result.kind == "unavailable"
         pending.tell(replace(result, kind="unknown") if is_partial else result)
 
@@ -60,7 +60,7 @@ def store_rows(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def check_rows(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.RESTORE CHECK bucket id rows` replies with the places of the rows whose keys lack their value."""
+    """KV.RESTORE CHECK bucket id rows returns the positions of the rows whose keys do not hold the expected value."""
     bucket, rows = _staged(arguments), decode_rows(CHECKED_ROWS, arguments[4])
     for key, _ in rows:
         check_key(key)

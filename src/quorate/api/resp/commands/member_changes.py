@@ -1,11 +1,9 @@
-"""KV.PLAN, KV.COMMIT, KV.ABORT, KV.FORCE, KV.TRANSFERS, KV.MEMBERS: how operators change who belongs to the cluster.
+"""KV.PLAN, KV.COMMIT, KV.ABORT, KV.FORCE, KV.TRANSFERS and KV.MEMBERS, which change the cluster's membership.
 
-A change is planned first, and then begun by the plan's id together with the change that was asked for: any member works
-the same plan out of both, so nothing has to be kept between the two commands, and a plan that was shown by one node can
-be begun at another. Changes are JSON, since they get more fields sooner than positions can carry.
+KV.PLAN shows what a change would do. KV.COMMIT takes the plan's id and the same change, and computes the plan again. So
+no state is kept between the two, and they can go to different nodes.
 
-Whether a change is possible is the Store's business. Here only its form is checked: its size before it is decoded,
-its fields and their types after that. An unknown field is refused, for it would mean something that is not done.
+This module checks only the size and form of a change's JSON. The store decides whether the change is possible.
 """
 
 from __future__ import annotations
@@ -23,7 +21,7 @@ if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection
 
 NAME_BYTES_MAX: Final = 256
-"""Of a name or an id by which a member is called."""
+"""Maximum length of a member's name or id."""
 REMEDY_BYTES_MAX: Final = 64 * KIB
 CHANGE_BYTES_MAX: Final = 4 * NAME_BYTES_MAX + REMEDY_BYTES_MAX
 PLAN_ID_BYTES_MAX: Final = 64
@@ -52,9 +50,9 @@ def kv_abort(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def kv_force(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.FORCE ["n1", "n2"] [RUNNING | PREVIEW] [REMEDY json]`: continue without members that are lost for good.
+    """KV.FORCE ["n1", "n2"] [RUNNING | PREVIEW] [REMEDY json] removes members that are permanently lost.
 
-    RUNNING: even if they answer. PREVIEW: change nothing, and report what would be lost. REMEDY: a `node.store.Remedy`.
+    RUNNING removes them even if they respond. PREVIEW changes nothing, and reports what would be lost.
     """
     lost: list[str] = _decoded(_decode_names, arguments[1], LOST_BYTES_MAX, 'the lost members, such as ["n1", "n2"],')
     if not lost:
@@ -83,7 +81,7 @@ def kv_members(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def _change(body: bytes) -> MembershipChange:
-    """The change in `body`; raises `CallerError` unless it has the form of one."""
+    """Decode a membership change from JSON. Raises `CallerError`."""
     change: MembershipChange = _decoded(
         _decode_change, body, CHANGE_BYTES_MAX, 'a change, such as {"kind": "join", "node": "n4"},'
     )

@@ -23,14 +23,14 @@ from quorate.dynamo.versions.record import Context
 
 
 async def get_part(call: Call, arguments: list[bytes]) -> bytes:
-    """KV.GETPART key [cursor [LIFETIMES]] gives [value, content type, expiry, members, next cursor], or []."""
+    """KV.GETPART key [cursor [LIFETIMES]] returns [value, content type, expiry, members, next cursor], or []."""
     lifetimes = asks_for_lifetimes(arguments, 3)
     part = await typed_parts.get(call, call.key(arguments[1]), arguments[2] if len(arguments) > 2 else b"")
     return encoded_part(part, lifetimes, call.resp3)
 
 
 def asks_for_lifetimes(arguments: list[bytes], start: int) -> bool:
-    """True if the option LIFETIMES stands at `start`. It appends an element, as in KV.GET. Raises `CallerError`."""
+    """True if the option LIFETIMES, as in KV.GET, is at position `start`. Raises `CallerError`."""
     return bool(parse_options(arguments, start, {b"LIFETIMES": flag}))
 
 

@@ -1,7 +1,7 @@
-"""The direct path of the commonest commands: one request to the store, without a session.
+"""The fast path of the commonest commands: one request to the store, without a session or a coroutine.
 
-It serves GET, SET with at most a lifetime, small increments, and HSET of one field. `RespConnection.start` has checked
-the rights. In transactions and scripts, these commands run as `strings`, `counters` and `hashes` have them.
+It serves GET, SET with at most a TTL, small increments, and HSET of one field. `RespConnection.start` has checked the
+rights. Transactions and scripts use the general forms in `strings` and `hashes`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 _UNITS_MS: Final = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
 _DIGITS_MAX: Final = 9
-"""Any such number is a possible lifetime, in both units, and a possible increment."""
+"""Any number with this many digits is a valid TTL in both units, and a valid increment."""
 
 
 class PendingGet(PendingReply):
@@ -59,7 +59,7 @@ class PendingSet(PendingReply):
 
 
 class PendingChange(PendingReply):
-    """An increment, which replies with the sum, or else an HSET."""
+    """The pending reply of an increment or an HSET."""
 
     def __init__(self, connection: RespConnection, request: PutRequest, is_increment: bool, held_bytes: int) -> None:
         super().__init__(connection, connection.resp3, held_bytes)
@@ -89,7 +89,7 @@ def get(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def set_or(general: Handler) -> Handler:
-    """The handler of SET. It leaves other options, errors and oversized values to `general`."""
+    """Return the handler of SET. It passes other options, errors and oversized values to `general`."""
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
         value = arguments[2]
@@ -109,7 +109,7 @@ def set_or(general: Handler) -> Handler:
 
 
 def add_or(sign: int, general: Handler) -> Handler:
-    """The handler of INCR and INCRBY, or with the `sign` -1 of DECR and DECRBY. Unusual amounts go to `general`."""
+    """Return the handler of INCR and INCRBY, or of DECR and DECRBY if `sign` is -1. Unusual amounts go to `general`."""
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
         amount = 1 if len(arguments) == 2 else _small_number(arguments[2])
@@ -125,7 +125,7 @@ def add_or(sign: int, general: Handler) -> Handler:
 
 
 def hset_or(general: Handler) -> Handler:
-    """The handler of HSET. It leaves several fields, errors and oversized arguments to `general`."""
+    """Return the handler of HSET. It passes several fields, errors and oversized arguments to `general`."""
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
         field, value = arguments[2], arguments[3]
@@ -143,10 +143,10 @@ def hset_or(general: Handler) -> Handler:
 
 
 def _simple_ttl_ms(arguments: list[bytes]) -> int:
-    """The lifetime if a valid EX or PX is the only option of this SET; otherwise 0."""
+    """Return the TTL if a valid EX or PX is the only option of this SET, or else 0."""
     return _UNITS_MS.get(arguments[3], 0) * _small_number(arguments[4]) if len(arguments) == 5 else 0
 
 
 def _small_number(text: bytes) -> int:
-    """0 unless `text` is a positive number of a few digits."""
+    """Parse a positive number of a few digits. Returns 0 for any other text."""
     return int(text) if len(text) <= _DIGITS_MAX and text.isdigit() and not text.startswith(b"0") else 0

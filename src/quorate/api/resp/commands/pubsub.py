@@ -1,9 +1,8 @@
-"""PUBLISH, SUBSCRIBE, PSUBSCRIBE, SSUBSCRIBE and their kin: messages to all who listen now, on any node.
+"""PUBLISH, SUBSCRIBE and their variants, which send messages to the current subscribers on all nodes.
 
-Sharded channels are a set of their own, and otherwise like the others: here, every node serves every channel.
+Sharded channels have their own namespace, and otherwise work the same, because every node serves every channel.
 
-PUBLISH waits for the earlier writes of its connection (`key_order`). So a subscriber that then reads a key finds what
-was written before the message.
+PUBLISH waits for the earlier writes of its connection, so a subscriber that reacts to a message can read them.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) ->
 
 
 def _unsubscribe(kind: int, connection: RespConnection, arguments: list[bytes]) -> None:
-    """From the given channels, or from all of this kind."""
+    """Unsubscribe from the given channels, or from all of this kind if none are given."""
     subscriber = connection.subscriber or Subscriber(connection)
     form, confirmations = _confirmation(connection, arguments[0]), []
     for name in arguments[1:] or list(subscriber.names[kind]):
@@ -64,18 +63,20 @@ def _unsubscribe(kind: int, connection: RespConnection, arguments: list[bytes]) 
 
 
 def _confirmation(connection: RespConnection, command: bytes) -> bytes:
-    """A format for the encoded name and the count. `replies.encode` is too slow for thousands of channels."""
+    """Return a confirmation as a format for the encoded name and the count. `replies.encode` is too slow for
+    thousands."""
     form = replies.array([replies.bulk(command.lower()), b"%b", b":%d\r\n"])
     return replies.push(form) if connection.resp3 else form
 
 
 def _ping(connection: RespConnection, arguments: list[bytes]) -> None:
-    """As an array, since clients expect nothing else while they are subscribed."""
+    """Reply to PING with an array, which is all that a subscribed RESP2 client expects."""
     connection.reply(replies.encode([b"pong", *(arguments[1:] or [b""])], resp3=False))
 
 
 def _pubsub(connection: RespConnection, arguments: list[bytes]) -> None:
-    """PUBSUB CHANNELS | SHARDCHANNELS [pattern], NUMSUB | SHARDNUMSUB [channel …], NUMPAT: about this node."""
+    """PUBSUB CHANNELS | SHARDCHANNELS [pattern] | NUMSUB | SHARDNUMSUB [channel …] | NUMPAT. It covers only this
+    node."""
     by_kind = connection.server.subscriptions.subscribers
     subcommand, rest = arguments[1].upper(), arguments[2:]
     kind = SHARDED if subcommand.startswith(b"SHARD") else CHANNEL

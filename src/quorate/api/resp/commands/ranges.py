@@ -1,11 +1,10 @@
-"""KV.RANGE: the keys that share a tag, in order.
+"""KV.RANGE, which lists the keys that share a hash tag, in order.
 
     KV.RANGE prefix [FROM text] [TO text] [LIMIT n] [REV] [VALUES] [CURSOR c] [TIMEOUT ms]
         -> [cursor, [name ...]], with VALUES [cursor, [[name, what KV.GET replies] ...]]
 
-`prefix` is the beginning of names, up to the tag at least: `events:{alice}`. All keys that begin with it are in one
-partition, one after the other, so a page costs only the keys in it. To cluster clients the prefix is a key, which takes
-them to a replica. FROM and TO are what follows the prefix in the names; the range ends before TO.
+`prefix` must include the tag, as in `events:{alice}`. Its keys are then adjacent in one partition, so a page costs only
+the keys in it. FROM (inclusive) and TO (exclusive) bound the part of the name after the prefix.
 """
 
 from __future__ import annotations

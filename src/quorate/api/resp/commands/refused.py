@@ -1,6 +1,6 @@
-"""Commands of Redis that Quorate does not have, and what to say instead of "unknown command".
+"""The Redis commands that Quorate does not support, each with a reason or an alternative.
 
-Each reply gives the reason, or an alternative. The manual's table of missing commands is generated from these texts.
+The manual's table of missing commands is generated from these texts.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ REASONS = {name.encode(): reason for reason, names in _GROUPS.items() for name i
 
 
 def refusal(name: bytes) -> bytes:
-    """The error reply to an unknown command."""
+    """Return the error reply for an unknown or unsupported command."""
     reason = REASONS.get(name.upper())
     if reason is None:
         return replies.error("ERR", f"unknown command '{replies.shown(name)}'; COMMAND LIST shows what there is")

@@ -1,4 +1,4 @@
-"""What the commands on sorted sets share: scores and ranges as clients write them, and members with their scores."""
+"""Parses scores and range bounds, and encodes members with scores, for the commands on sorted sets."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _INFINITIES: Final = {
 
 
 def score(text: bytes, problem: str = "value is not a valid float") -> float:
-    """A number, or an infinity. Raises `CallerError`."""
+    """Parse a score, which may be infinite. Raises `CallerError`."""
     number = number_of(text)
     if number is not None:
         return float(number)
@@ -29,13 +29,13 @@ def score(text: bytes, problem: str = "value is not a valid float") -> float:
 
 
 def score_place(text: bytes, high: bool) -> Place:
-    """Where a range of scores begins, or ends if it is the `high` one: `5` is part of it, `(5` is not."""
+    """Parse the low or `high` bound of a range of scores. `5` is inclusive, and `(5` is exclusive."""
     exclusive = text.startswith(b"(")
     return Place(score(text[1:] if exclusive else text, "min or max is not a float"), exclusive != high)
 
 
 def name_place(text: bytes, high: bool) -> Place:
-    """The same for names: `[a` is part of the range, `(a` is not, `-` comes before all names and `+` after them."""
+    """Parse a bound of a range of names. `[a` is inclusive, `(a` is exclusive, and `-` and `+` are unbounded."""
     if text == b"-":
         return Place(b"", after=False)
     if text == b"+":
@@ -46,19 +46,19 @@ def name_place(text: bytes, high: bool) -> Place:
 
 
 async def members(call: Call, entries: list[Entry], with_scores: bool) -> bytes:
-    """The reply with these members. A long list is emptied."""
+    """Encode members, optionally with their scores. A long list of `entries` is emptied."""
     if not with_scores:
         return await long_replies.array(call, entries, lambda entry: replies.bulk(entry[1]))
     return await long_replies.pairs(call, entries, lambda entry: b"".join(_pair(*entry, call.resp3)))
 
 
 def flat(entries: Sequence[Entry], resp3: bool) -> bytes:
-    """One array, in which each member is followed by its score."""
+    """Encode one flat array, in which each member is followed by its score."""
     return replies.array([part for number, member in entries for part in _pair(number, member, resp3)])
 
 
 def pairs(entries: Sequence[Entry], resp3: bool) -> bytes:
-    """An array of arrays, with one member and its score each."""
+    """Encode an array of [member, score] arrays."""
     return replies.array([replies.array(_pair(number, member, resp3)) for number, member in entries])
 
 

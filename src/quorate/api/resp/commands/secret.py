@@ -20,7 +20,7 @@ _STEPS: Final[dict[tuple[bytes, ...], RotationStep]] = {
 
 
 def kv_secret(connection: RespConnection, arguments: list[bytes]) -> None:
-    """`KV.SECRET STATUS`, `KV.SECRET BEGIN`, `KV.SECRET FINISH [NOW]`."""
+    """KV.SECRET STATUS | BEGIN | FINISH [NOW] rotates the cluster's secret in steps. No reply contains a secret."""
     step = _STEPS.get(tuple(argument.upper() for argument in arguments[1:]))
     if step is None:
         raise CallerError("KV.SECRET takes STATUS, BEGIN, or FINISH [NOW]")

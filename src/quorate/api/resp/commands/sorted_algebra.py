@@ -22,7 +22,7 @@ _AGGREGATES: Final[dict[bytes, sorted_sets.Aggregate]] = {b"SUM": sorted_sets.to
 def _parse(
     call: Call, arguments: list[bytes], operator: Operator, stores: bool
 ) -> tuple[sorted_sets.Combination, bool]:
-    """The combination in `numkeys key [key …] [option …]`, and whether WITHSCORES is given."""
+    """Parse `numkeys key [key …] [option …]`. Returns the combination, and whether WITHSCORES is given."""
     keys = [call.key(name) for name in counted_keys(arguments, 1 + stores)]
     known = [] if operator is Operator.DIFFERENCE else [b"WEIGHTS", b"AGGREGATE"]
     known += [] if stores else [b"WITHSCORES"]

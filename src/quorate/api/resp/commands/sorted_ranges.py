@@ -28,7 +28,8 @@ def _rank(text: bytes) -> int:
 
 
 def _parse(arguments: list[bytes], known: Names, implied: Names) -> tuple[sorted_sets.Range, bool]:
-    """The range in `first last [option …]`, and whether WITHSCORES is given. `implied`: by the command's name."""
+    """Parse `first last [option …]`. Returns the range, and whether WITHSCORES is given. `implied` has the options that
+    the command's name implies."""
     first, last, *rest = arguments
     options, offset, limit, at = set(implied), 0, -1, 0
     while at < len(rest):

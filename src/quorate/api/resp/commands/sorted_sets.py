@@ -1,4 +1,4 @@
-"""Commands on single members of sorted sets, and pops. `sorted_ranges` and `sorted_algebra` have the others."""
+"""Commands on single members of sorted sets, and pops."""
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ async def zmpop(call: Call, arguments: list[bytes]) -> bytes:
             raise Failed(replace(error.failure, taken=(names[keys.index(part[0])], *error.failure.taken))) from error
         if taken:
             return replies.array([replies.bulk(names[keys.index(taken.key)]), scores.pairs(taken.entries, call.resp3)])
-        await call.pause()  # There may be many keys, and the store may answer each immediately.
+        await call.pause()  # Yield between keys, because reads of local keys never wait.
     return replies.null_array(call.resp3)
 
 

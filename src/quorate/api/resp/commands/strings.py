@@ -1,4 +1,4 @@
-"""Commands on strings: GET, SET and their variants."""
+"""Commands on strings and counters: GET, SET, INCR and their variants."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ async def set_(call: Call, arguments: list[bytes]) -> bytes:
 
 
 def _test(options: dict[bytes, Any]) -> strings.Test | None:
-    """The comparison with the present value that the options ask for."""
+    """Return the test of the current value that IFEQ, IFNE, IFDEQ or IFDNE requests, if any."""
     name = next((name for name in _COMPARISONS if name in options), None)
     if name is None:
         return None
@@ -90,7 +90,7 @@ async def psetex(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def mset(call: Call, arguments: list[bytes]) -> bytes:
-    """If a key is named twice, its last value counts."""
+    """MSET key value [key value …]. If a key is named twice, its last value wins."""
     if len(arguments) % 2 == 0:
         raise CallerError("wrong number of arguments for 'mset' command: each key needs a value")
     await strings.put_many(call, dict(zip(map(call.key, arguments[1::2]), arguments[2::2], strict=True)))

@@ -1,10 +1,10 @@
-"""KV.TRANSACT: conditions and writes on any keys of `conflicts=none` buckets, all or nothing.
+"""KV.TRANSACT, which applies writes atomically if other keys are unchanged. It needs `conflicts=none` buckets.
 
     KV.TRANSACT [IF key context] [PUT key value content-type ttl] [DEL key] ...
 
-The clauses may repeat, in any order. `ttl` is in seconds; 0: never, -1: the bucket's. The reply is OK if no key has
-changed since its context. Otherwise nothing is written, and the reply has what KV.GET replies for each key with an
-`IF`, all from one moment. So a client that only reads needs no further attempt.
+The clauses may repeat, in any order. `ttl` is in seconds, with 0 for never and -1 for the bucket's. The reply is OK if
+no key has changed since its context. Otherwise nothing is written, and the reply is a consistent snapshot of the keys
+with an `IF`, each as KV.GET returns it.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ async def _transact(call: Call, arguments: list[bytes]) -> bytes:
     call.hold(sum(map(len, arguments)))
     if not await write_if(call, conditions, writes):
         return replies.OK
-    call.has_written = False  # Only other transactions of its batch can have.
+    call.has_written = False  # Any write came from another transaction in the same batch.
     keys = list(dict.fromkeys([condition.key for condition in conditions]))
     found = await snapshot(call, keys)
     return b"*%d\r\n%b" % (len(found), b"".join(map(got, found)))

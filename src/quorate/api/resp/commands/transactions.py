@@ -1,17 +1,12 @@
-"""MULTI, EXEC, DISCARD, WATCH and UNWATCH: a batch of commands that runs as a whole, or not at all if one is refused.
+"""MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
-EXEC replies with the header of an array, and has the connection run the queued commands again, as if they had come just
-now. Their replies follow as the elements of the array. So a batch has the limits, the rights and the order of any
-pipeline (`key_order`), however long it is, and needs no memory for its replies.
+EXEC replies with the header of an array, and has the connection replay the queued commands. Their replies follow as the
+elements. So a batch has the limits, rights and ordering of any pipeline. In `conflicts=none` buckets its commands form
+one transaction (`batches`). Elsewhere, other clients can read and write between them.
 
-In `conflicts=none` buckets, the commands of a batch are one transaction, and WATCH is possible (`batches`).
-Elsewhere, other clients can read and write between two commands of a batch.
+A command that its bucket always refuses aborts the batch when it is queued (`bucket_refusals`).
 
-A command that its bucket always refuses is refused when it is queued, and with it the batch (`bucket_refusals`).
-
-Clients often send a whole transaction before they read the first reply. If MULTI were refused and the rest executed,
-EXEC would report as not done what was done. So after a refused MULTI, the commands are queued, and never
-run.
+Clients often pipeline a whole transaction. So after a refused MULTI, commands are still queued, but never run.
 """
 
 from __future__ import annotations
@@ -57,7 +52,7 @@ def _exec(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def _next_reply(connection: RespConnection, arguments: list[bytes]) -> None:
-    """EXEC outside of a transaction: an error, unless it stands for a part of a batch (`batches`)."""
+    """Handle EXEC without MULTI. That is an error, unless `batches` has inserted it to fetch a prepared reply."""
     if not connection.prepared:
         raise CallerError("EXEC without MULTI")
     prepared = connection.prepared.popleft()
@@ -74,7 +69,7 @@ def _discard(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 async def _watch(call: Call, arguments: list[bytes]) -> bytes:
-    """The next EXEC does nothing if one of these keys is written until then."""
+    """WATCH key [key …]. The next EXEC does nothing if one of these keys is written before it."""
     watched = call.connection.watched
     keys = [key for key in dict.fromkeys(map(call.key, arguments[1:])) if key not in watched]
     if len(watched) + len(keys) > limits.WATCHED_KEYS_MAX:
@@ -109,7 +104,7 @@ _WATCH: Final = Command(
     -1,
     1,
     _GROUP,
-    lists=True,  # So it waits for earlier commands, and later ones wait for it.
+    lists=True,  # WATCH must wait for earlier commands, and later ones for it.
 )
 
 _IN_TRANSACTION: Final[dict[bytes, Command]] = {

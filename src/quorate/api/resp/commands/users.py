@@ -1,10 +1,10 @@
-"""KV.USERS, KV.USER: how operators change users. ACL WHOAMI: who a client is.
+"""KV.USERS and KV.USER, which manage users, and ACL WHOAMI.
 
-    KV.USER SET name change [kind:salt:digest]     `change` is a `node.users.users.UserChange` as JSON
+    KV.USER SET name change [kind:salt:digest]     `change` is a `UserChange` as JSON
     KV.USER DELETE name
-    KV.USER ACCESSKEY name                         the key for DynamoDB's API, of the newest password
+    KV.USER ACCESSKEY name                         the DynamoDB access key of the newest password
 
-Passwords come as hashes, made where they were typed or generated: no node sees one before its user logs in.
+The command line sends passwords as hashes, so no node sees a password until its user logs in.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def _change(body: bytes) -> UserChange:
 
 
 def _hash(text: bytes) -> PasswordHash:
-    """A hash as `quorate user` sends it, with two hexadecimal numbers."""
+    """Parse a password hash of the form `kind:salt:digest`, with the last two in hexadecimal."""
     kind, *numbers = text.decode(errors="replace").split(":")
     try:
         salt, digest = map(bytes.fromhex, numbers)

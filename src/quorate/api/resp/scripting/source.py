@@ -11,24 +11,24 @@ from quorate.base.errors import CallerError
 from quorate.base.limits import KIB, MIB, SCRIPTS_BYTES_MAX
 
 _BRANCHES: Final = [re.compile(rb"%b\b(?<!\w%b)" % (word, word)) for word in (b"and", b"or", b"elseif", b"break")]
-"""Whole words. An expression that begins with its letters is found many times faster."""
+"""These match whole words. Putting the lookbehind last makes the search many times faster."""
 _BRANCHES_MAX: Final = 8_000
-"""Lua compiles a chain of these in quadratic time."""
+"""Lua takes quadratic time to compile a chain of these words."""
 _COMMENT_OR_STRING: Final = re.compile(
     rb"""--\[(=*+)\[.*?\]\1\]|--[^\r\n]*+|\[(=*+)\[.*?\]\2\]|"(?:[^"\\]++|\\.)*+"|'(?:[^'\\]++|\\.)*+'""", re.DOTALL
 )
 _VARARG_FUNCTION: Final = re.compile(rb"function\b(?<!\wfunction)([^(]*+)\(([^.)]*+)\.")
-"""Its name, and its parameters before the `...`."""
+"""Captures a vararg function's name, and its parameters before the `...`."""
 _NAMED_PARAMETERS_MAX: Final = 3
-"""The spare slots at the end of Lua's stack are enough for so many missing arguments."""
+"""Lua's stack has spare slots for this many missing arguments."""
 _REWRITTEN_BYTES_MAX: Final = 256 * KIB
 _BLOCK_OR_VARARG: Final = re.compile(rb"\bfunction\b([^(]*+)\(([^)]*+)\)|\b(?:do|if|end)\b|\.\.\.")
 _SELECT: Final = b"select_of_the_sandbox"
-"""The script may have a `select` of its own."""
+"""An alias of `select`, which the script may have redefined."""
 
 
 def checked_text(body: bytes) -> bytes:
-    """The text that Lua compiles. Raises `CallerError`."""
+    """Check a script's size and form, and return it without its shebang. Raises `CallerError`."""
     if len(body) > SCRIPTS_BYTES_MAX:
         raise CallerError(f"a script has at most {SCRIPTS_BYTES_MAX // MIB} MiB")
     if body.startswith(b"\x1b"):
@@ -36,16 +36,16 @@ def checked_text(body: bytes) -> bytes:
     branches = chain.from_iterable(word.finditer(body) for word in _BRANCHES)
     if len(body) > _BRANCHES_MAX and next(islice(branches, _BRANCHES_MAX, None), None):
         raise CallerError(f"a script has at most {_BRANCHES_MAX} of the words and, or, elseif and break")
-    if body.startswith(b"#!"):  # The line counts in error messages.
+    if body.startswith(b"#!"):  # Keep the line break, so that errors have the right line numbers.
         return b"\n" + body.partition(b"\n")[2]
     return body
 
 
 def with_safe_functions(text: bytes) -> bytes:
-    """`text`, which must be valid Lua, without functions that can overflow the stack. Raises `CallerError`.
+    """Rewrite the functions in valid Lua `text` that could overflow the stack. Raises `CallerError`.
 
     Lua fills in the missing arguments of a vararg function without making room for them (CVE-2014-5461). So a function
-    with many named parameters is rewritten to read them from its `...`. Line numbers stay.
+    with many named parameters is rewritten to read them from its `...`. Line numbers are preserved.
     """
     if b"..." not in text:
         return text
@@ -69,9 +69,9 @@ def _overflows(name: bytes, parameters: bytes) -> bool:
 
 
 def _edits(text: bytes) -> Iterator[tuple[tuple[int, int], bytes]]:
-    """The spans to replace, in order, each with its new text."""
+    """Yield the spans of `text` to replace, in order, each with its replacement."""
     code = _COMMENT_OR_STRING.sub(lambda found: b" " * len(found[0]), text)
-    varargs = [b"..."]  # For each open block, what stands for `...` there.
+    varargs = [b"..."]  # For each open block, the expression that replaces `...` inside it.
     for token in _BLOCK_OR_VARARG.finditer(code):
         name, parameters = token.groups()
         if token[0] == b"...":

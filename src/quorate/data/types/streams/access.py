@@ -1,6 +1,6 @@
 """Runs the pure functions of `entries` and `groups` on a key. A function may run several times.
 
-One that may touch many entries is a generator, and other requests run between its steps.
+A function that may touch many entries is a generator, and other requests run between its steps.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 ENTRIES_PER_TURN: Final = 1_024
 _ENTRY_BYTES: Final = 32
-"""What an entry counts for beside its fields."""
+"""The bytes that each entry counts towards the limit of a read, beyond its fields."""
 
 
 Function = Callable[[Stream], Divided[T] | T]
@@ -50,7 +50,7 @@ async def _run(session: Session, key: Key, function: Function[T]) -> tuple[T, St
 async def entries(
     session: Session, key: Key, first: Id, last: Id = ID_MAX, limit: int = -1, reverse: bool = False
 ) -> list[Entry] | None:
-    """As `Stream.entries`. Other requests run while a long range is read. None: there is no stream."""
+    """Read a range of entries, in steps if it is long. Returns None if the stream does not exist."""
     require_streams(session.database.store, [key])
     members = await elements.members_of(session, key, STREAM)
     if not members:
@@ -88,7 +88,7 @@ async def update(session: Session, key: Key, function: Function[T]) -> T:
 
 
 async def remove_in_steps(session: Session, key: Key, step: Function[tuple[int, bool]]) -> int:
-    """Repeat a `step` that gives how much it has removed, and whether more is left. Returns the sum."""
+    """Repeat `step`, which returns how much it has removed and whether more is left. Returns the total."""
     total, more = 0, True
     while more:
         removed, more = await update(session, key, step)

@@ -1,4 +1,4 @@
-"""A whole stream as a JSON document, with its groups. `data.typed_values` explains how bytes become text."""
+"""Converts a whole stream, with its groups, to and from a JSON document."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class _Stream(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def document_of(elements: Elements) -> Divided[Any]:
-    """`elements`: all of a stream."""
+    """Convert the stored elements of a whole stream to a document, in steps."""
     stream = Stream(Members(elements), 0)
     head = stream.head()
     document = msgspec.to_builtins(_Stream([], _shown(head.last), _shown(head.deleted_max), head.added))
@@ -76,7 +76,8 @@ def _shown_group(stream: Stream, name: bytes, group: Group) -> Divided[_Group]:
 
 
 def elements_of(document: Any) -> Divided[Iterator[tuple[bytes, ElementValue]]]:
-    """The names of the elements, without their type, and their values. Raises `CallerError`."""
+    """Convert a document to the names (without the type's byte) and values of a stream's elements. Raises
+    `CallerError`."""
     stream = Stream(Members(), 0)
     try:
         for count, _ in enumerate(_bootstrap(stream, msgspec.convert(document, _Stream)), 1):
@@ -88,7 +89,7 @@ def elements_of(document: Any) -> Divided[Iterator[tuple[bytes, ElementValue]]]:
 
 
 def _bootstrap(stream: Stream, given: _Stream) -> Iterator[None]:
-    """Yields after each entry, group, consumer and pending entry."""
+    """Fill `stream` from a document, and yield after each entry, group, consumer and pending entry."""
     last = 0
     for text, fields in given.entries:
         entry_id = _id(text)

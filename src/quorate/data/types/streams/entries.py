@@ -28,7 +28,7 @@ class Trim(NamedTuple):
     first: Id
     approximate: bool
     limit: int
-    """How many entries an approximate trim may remove; 0: any number."""
+    """How many entries an approximate trim may remove, or 0 for any number."""
 
 
 def add(stream: Stream, wanted: NewId, fields: list[bytes]) -> Id:
@@ -64,9 +64,9 @@ def delete(stream: Stream, ids: Sequence[Id]) -> Divided[int]:
 
 
 def trim(stream: Stream, how: Trim, added: Id | None = None) -> tuple[int, bool]:
-    """One step of a trim: how many entries it has removed, and whether more are to go.
+    """Do one step of a trim. Returns how many entries it has removed, and whether more must go.
 
-    `added`: the entry that the same command has added, which counts do not show yet.
+    `added` is the entry that the same command has added, which the stream's counts do not include yet.
     """
     new = [] if added is None else [added]
     length = stream.length() + len(new)
@@ -84,7 +84,7 @@ def trim(stream: Stream, how: Trim, added: Id | None = None) -> tuple[int, bool]
 
 
 def set_last_id(stream: Stream, last: Id, added: int | None, deleted_max: Id) -> None:
-    """XSETID. A `deleted_max` of 0 keeps the present one."""
+    """Run XSETID. A `deleted_max` of 0 keeps the current one."""
     if not stream.exists:
         raise CallerError("no such key")
     head, length = stream.head(), stream.length()

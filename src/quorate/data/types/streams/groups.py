@@ -24,12 +24,12 @@ from quorate.data.types.streams.stored import (
 )
 
 _SEEN_STEP_MS: Final = 1_000
-"""A read of pending entries updates its consumer's time only this often, because that is a write."""
+"""A read of pending entries updates its consumer's idle time only this often, because that needs a write."""
 _SCANNED_PER_CLAIM: Final = 10
 
 
 class Progress:
-    """Relates ids to the number of entries that a stream has ever got. Deleted entries can make that unknown."""
+    """Computes how many entries a group has read, and its lag. Deleted entries can make both unknown."""
 
     def __init__(self, stream: Stream) -> None:
         self._head = stream.head()
@@ -37,14 +37,14 @@ class Progress:
         self.first = next(iter(stream.first_ids(1)), 0)
 
     def lag(self, group: Group) -> int | None:
-        """How many entries the group has not read."""
+        """Return how many entries the group has not read, or None if that is unknown."""
         if not self._head.added:
             return 0
         read = group.read if self._can_count(group.read, group.last) else self._added_until(group.last)
         return None if read == UNKNOWN else self._head.added - read
 
     def advanced(self, group: Group, entry_id: Id) -> Group:
-        """The group after it has read the next entry."""
+        """Return the group's state after it has read its next entry, `entry_id`."""
         counts = self._can_count(group.read, entry_id)
         return Group(entry_id, group.read + 1 if counts else self._added_until(entry_id))
 
@@ -64,29 +64,29 @@ class Progress:
 
 
 class Delivery(NamedTuple):
-    """New entries that a consumer has got."""
+    """The new entries that a consumer has received, with the group's state before and after."""
 
     entries: list[Entry]
     before: Group
     after: Group
     pending: Pending | None
-    """The state of each; None: they need no acknowledgement."""
+    """The pending state of each of the entries. None if they need no acknowledgement (NOACK)."""
 
 
 class Claim(NamedTuple):
-    """How a consumer takes over pending entries."""
+    """The options of XCLAIM and XAUTOCLAIM, with which a consumer takes over pending entries."""
 
     consumer: bytes
     idle_ms_min: int
     counts: bool = True
-    """It is another delivery."""
+    """True if the claim increments the delivery count."""
     force: bool = False
     idle_ms: int = 0
     delivered_ms: int | None = None
-    """It takes the place of `idle_ms`."""
+    """The delivery time to record. If it is set, it overrides `idle_ms`."""
     deliveries: int | None = None
     last: Id = 0
-    """The group's last id rises to this."""
+    """The option LASTID: the group's last id is raised to this."""
 
 
 def existing(stream: Stream, name: bytes) -> Group:
@@ -96,14 +96,15 @@ def existing(stream: Stream, name: bytes) -> Group:
 
 
 def create(stream: Stream, name: bytes, group: Group) -> None:
-    """It creates the stream too."""
+    """Create or overwrite a group, and create the stream if it does not exist."""
     if not stream.exists:
         stream.set_head(stream.head())
     stream.set_group(name, group)
 
 
 def destroy(stream: Stream, name: bytes) -> Divided[tuple[int, bool]]:
-    """One step: 1 if the group is gone now, and whether another step must follow. The group may be absent."""
+    """Do one step of deleting a group, which may be absent. Returns 1 if it is gone now, and whether more steps must
+    follow."""
     if stream.group(name) is None:
         return 0, False
     if (yield from _drop_pending(stream, name, None))[1]:
@@ -124,7 +125,8 @@ def create_consumer(stream: Stream, group: bytes, consumer: bytes) -> bool:
 
 
 def delete_consumer(stream: Stream, group: bytes, consumer: bytes) -> Divided[tuple[int, bool]]:
-    """One step: how many pending entries it has dropped, and whether another step must follow."""
+    """Do one step of deleting a consumer. Returns the number of pending entries dropped, and whether more steps must
+    follow."""
     dropped, more = yield from _drop_pending(stream, group, consumer)
     if not more and stream.consumer(group, consumer) is not None:
         stream.set_consumer(group, consumer, None)
@@ -148,7 +150,7 @@ def _note_active(stream: Stream, group: bytes, name: bytes) -> None:
 
 
 def deliver(stream: Stream, name: bytes, consumer: bytes, count: int, acknowledged: bool) -> Divided[Delivery | None]:
-    """Give a consumer up to `count` new entries. `acknowledged`: they do not become pending.
+    """Give a consumer up to `count` new entries. If they are `acknowledged`, they do not become pending.
 
     As in Redis 7.0, a read that finds nothing writes nothing, not even a new consumer.
     """
@@ -178,7 +180,7 @@ def take_back(stream: Stream, name: bytes, delivery: Delivery) -> Divided[None]:
 def redeliver(
     stream: Stream, group: bytes, consumer: bytes, after: Id, count: int
 ) -> Divided[list[tuple[Id, list[bytes] | None]]]:
-    """A consumer's own pending entries. One that was deleted has no fields."""
+    """Deliver a consumer's own pending entries again. An entry that has been deleted has None as its fields."""
 
     def deliver_again(one: tuple[Id, Pending]) -> tuple[Id, list[bytes] | None]:
         entry_id, pending = one
@@ -194,7 +196,7 @@ def redeliver(
 
 
 def acknowledge(stream: Stream, group: bytes, ids: Sequence[Id]) -> Divided[int]:
-    """The group may be absent."""
+    """Acknowledge entries, and return how many were pending. The group may be absent."""
 
     def remove(entry_id: Id) -> bool:
         is_pending = stream.pending(group, entry_id) is not None
@@ -216,7 +218,7 @@ def claim(stream: Stream, name: bytes, how: Claim, ids: Sequence[Id]) -> Divided
 def claim_idle(
     stream: Stream, group: bytes, how: Claim, first: Id, count: int
 ) -> Divided[tuple[Id, list[Entry], list[Id]]]:
-    """XAUTOCLAIM: where to continue (0: at the beginning), the claimed entries, and the ids of deleted ones."""
+    """Run XAUTOCLAIM. Returns the next cursor (0 at the end), the claimed entries, and the ids of deleted ones."""
     claimed: list[Entry] = []
     deleted: list[Id] = []
     count = min(count, STEP_ENTRIES_MAX)
@@ -234,7 +236,7 @@ def claim_idle(
 
 
 def _claim_one(stream: Stream, group: bytes, how: Claim, entry_id: Id) -> list[bytes] | None:
-    """The entry's fields, if it is claimed. A deleted entry stops being pending."""
+    """Claim one entry, and return its fields, or None if it cannot be claimed. A deleted entry stops being pending."""
     pending, fields, now_ms = stream.pending(group, entry_id), stream.fields(entry_id), stream.now_ms
     if fields is None:
         if pending is not None:
@@ -255,5 +257,5 @@ def _claim_one(stream: Stream, group: bytes, how: Claim, entry_id: Id) -> list[b
 
 
 def idle_ms(stream: Stream, since_ms: int) -> int:
-    """Never negative, although another node's clock may be ahead."""
+    """Return the time since `since_ms`. It is never negative, although another node's clock may be ahead."""
     return max(0, stream.now_ms - since_ms)

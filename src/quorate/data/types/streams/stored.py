@@ -1,4 +1,4 @@
-"""The elements of a stream. After the type's byte, the next one gives the role of an element:
+"""The stored form of a stream. In each element's name, the byte after the type gives its role:
 
     c  group, consumer       when the consumer was last seen, and when it last got entries
     e  id                    an entry's fields and values
@@ -7,8 +7,8 @@
     o  group, consumer, id   nothing: an index of a consumer's pending entries
     p  group, id             a pending entry's consumer, and the time and number of its deliveries
 
-An id has 16 bytes, in big-endian order. A name that is followed by more has its length in front. Values are msgpack
-arrays. No count is stored: a count is the distance between two names.
+An id has 16 bytes, big-endian. A group's or consumer's name has a length prefix unless it comes last. Values are
+MessagePack arrays. Counts are not stored, but computed as the distance between two names.
 """
 
 from __future__ import annotations
@@ -31,24 +31,24 @@ T = TypeVar("T")
 U = TypeVar("U")
 
 Id = int
-"""Milliseconds in the upper 64 bits, and a sequence number in the lower."""
+"""A stream id, with milliseconds in the upper 64 bits and a sequence number in the lower."""
 PART_MAX: Final = (1 << 64) - 1
 ID_MAX: Final = (1 << 128) - 1
 UNKNOWN: Final = -1
 STEP_ENTRIES_MAX: Final = ELEMENTS_MAX // 10
 """How many entries one write delivers, claims or trims. Each takes up to three changes."""
 VISITS_PER_STEP: Final = 256
-"""How many entries a command works on before other requests run."""
+"""How many entries a command processes before it lets other requests run."""
 INVALID_ID: Final = "Invalid stream ID specified as stream command argument"
 _ID_BYTES: Final = 16
 _CONSUMER, _ENTRY, _GROUP, _HEAD, _OWNED, _PENDING = [STREAM + role for role in (b"c", b"e", b"g", b"h", b"o", b"p")]
 HEAD: Final = _HEAD
 ENTRIES: Final = (_ENTRY, STREAM + b"f")
-"""The names of entries are between these."""
+"""The stored names of all entries lie between these two."""
 _CHUNK: Final = 256
 
 Entry = tuple[Id, list[bytes]]
-"""An id, and fields and values in turn."""
+"""An entry's id, and its alternating fields and values."""
 
 
 class Head(NamedTuple):
@@ -60,7 +60,7 @@ class Head(NamedTuple):
 class Group(NamedTuple):
     last: Id
     read: int
-    """How many entries the stream had got when it got `last`, or `UNKNOWN`."""
+    """How many entries had ever been added to the stream when `last` was added, or `UNKNOWN`."""
 
 
 class Consumer(NamedTuple):
@@ -79,7 +79,7 @@ def id_text(entry_id: Id) -> bytes:
 
 
 def parse_id(text: bytes, sequence: int = 0) -> Id:
-    """`sequence` stands for a missing second part. Raises `CallerError`."""
+    """Parse an id. `sequence` is the default for a missing second part. Raises `CallerError`."""
     parts = text.split(b"-", 1)
     if len(text) > 127 or not all(part.isdigit() and int(part) <= PART_MAX for part in parts):
         raise CallerError(INVALID_ID)
@@ -87,7 +87,7 @@ def parse_id(text: bytes, sequence: int = 0) -> Id:
 
 
 def each(items: Iterable[T], visit: Callable[[T], U]) -> Divided[list[U]]:
-    """`visit` of each item, in steps."""
+    """Apply `visit` to each item, in steps, and return the results."""
     results: list[U] = []
     for item in items:
         results.append(visit(item))
@@ -97,7 +97,7 @@ def each(items: Iterable[T], visit: Callable[[T], U]) -> Divided[list[U]]:
 
 
 class Stream:
-    """Reads a stream, and collects changes. Reads of one element see these changes; ranges and counts do not."""
+    """Reads a stream, and collects changes to it. Single lookups see these changes, but ranges and counts do not."""
 
     def __init__(self, members: Members, now_ms: int) -> None:
         self._members = members
@@ -106,7 +106,7 @@ class Stream:
         self.exists = bool(members)
 
     def changes(self) -> list[Change]:
-        """Assignments come first, so the key is never empty in between."""
+        """Return the collected changes. Assignments come first, so that the key is never empty in between."""
         assigned = [Change(ASSIGN, name, value) for name, value in self._changed.items() if value is not None]
         return assigned + [Change(REMOVE, name) for name, value in self._changed.items() if value is None]
 
@@ -120,7 +120,7 @@ class Stream:
         self._set(_HEAD, (_packed(head.last), _packed(head.deleted_max), head.added))
 
     def length(self, last: Id = ID_MAX) -> int:
-        """The number of entries up to this id."""
+        """Count the entries up to and including the id `last`."""
         return self._count(_ENTRY, last)
 
     def fields(self, entry_id: Id) -> list[bytes] | None:
@@ -130,7 +130,8 @@ class Stream:
         return [(_id(element.name), _value(element)) for element in self._range(_ENTRY, first, last, limit, reverse)]
 
     def entries_in_steps(self, first: Id, limit: int) -> Divided[list[Entry]]:
-        """Raises `CallerError` if they are too large for one command."""
+        """Read up to `limit` entries from `first` on, in steps. Raises `CallerError` if they are too large for one
+        command."""
         found, size_bytes, step = list[Entry](), 0, min(_CHUNK, self._members.chunk_members())
         while True:
             elements = self._range(_ENTRY, first, ID_MAX, min(step, limit - len(found)))
@@ -188,7 +189,7 @@ class Stream:
     def each_pending(
         self, group: bytes, consumer: bytes | None = None, first: Id = 0, last: Id = ID_MAX
     ) -> Iterator[tuple[Id, Pending]]:
-        """Of the group, or of one consumer. It reads only as far as the caller goes."""
+        """Iterate lazily over the pending entries of a group, or of one of its consumers."""
         prefix, limit = _pending_prefix(group, consumer), 8
         while found := self._range(prefix, first, last, limit):
             for element in found:
@@ -206,7 +207,7 @@ class Stream:
             self._set(_pending_prefix(group, pending.consumer) + packed, ())
         self._set(_pending_prefix(group, None) + packed, pending)
 
-    # Elements.
+    # Access to single elements and ranges.
 
     def _get(self, name: bytes) -> list[Any] | None:
         if name in self._changed:
@@ -236,7 +237,7 @@ def _sized(name: bytes) -> bytes:
 
 
 def _after(prefix: bytes) -> bytes:
-    """The first name that follows all names with this prefix."""
+    """Return the smallest name that is greater than all names with this prefix."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes([kept[-1] + 1])
 

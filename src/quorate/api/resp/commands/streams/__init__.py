@@ -1,4 +1,4 @@
-"""Commands on streams. `quorate.data.types.streams` has what they mean."""
+"""Commands on streams. They are implemented in `quorate.data.types.streams`. Start with `entries`."""
 
 from __future__ import annotations
 

@@ -19,11 +19,11 @@ class _Options(NamedTuple):
     trim: Trim | None
     creates: bool
     end: int
-    """The position of the first argument that is no option."""
+    """The position of the first argument after the options."""
 
 
 def _options(arguments: list[bytes], adds: bool) -> _Options:
-    """[NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold] [LIMIT count], in any order"""
+    """Parse `[NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold] [LIMIT count]`, in any order."""
     trim, limit, creates, at = None, None, True, 2
     while at < len(arguments):
         name, following = arguments[at].upper(), arguments[at + 1 : at + 3]

@@ -36,7 +36,7 @@ _NO_KEY: Final = (
 )
 _CLAIM_NUMBERS: Final = (b"IDLE", b"TIME", b"RETRYCOUNT")
 _AUTOCLAIM_COUNT_MAX: Final = (1 << 59) - 1
-"""As in Redis."""
+"""The largest COUNT that Redis accepts."""
 _AUTOCLAIM_COUNT: Final = 100
 
 

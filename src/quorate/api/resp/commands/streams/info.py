@@ -1,4 +1,4 @@
-"""XINFO."""
+"""XINFO, which describes a stream, its groups and their consumers."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ async def xinfo(call: Call, arguments: list[bytes]) -> bytes:
 
 
 def _encoded(value: Any, resp3: bool) -> Divided[bytes]:
-    """`replies.encode`, in steps."""
+    """Encode a document like `replies.encode`, but in steps."""
     if isinstance(value, dict):
         parts = []
         for name, one in value.items():
@@ -63,7 +63,7 @@ def _encoded(value: Any, resp3: bool) -> Divided[bytes]:
 
 
 def _full_count(options: list[bytes]) -> int:
-    """FULL [COUNT n]"""
+    """Parse `FULL [COUNT n]`, and return how many entries to show."""
     if [text.upper() for text in options[:2]] != [b"FULL", b"COUNT"][: len(options)] or len(options) not in (1, 3):
         raise CallerError("unknown subcommand or wrong number of arguments for 'STREAM'. Try XINFO HELP.")
     count = syntax.number(options[2]) if options[1:] else _FULL_COUNT
@@ -74,7 +74,7 @@ def _head(stream: Stream) -> dict[str, Any]:
     head = stream.head()
     return {
         "length": stream.length(),
-        "radix-tree-keys": 0,  # Clients expect these two. There is no such tree here.
+        "radix-tree-keys": 0,  # Clients expect these two fields, although Quorate has no radix tree.
         "radix-tree-nodes": 0,
         "last-generated-id": id_text(head.last),
         "max-deleted-entry-id": id_text(head.deleted_max),

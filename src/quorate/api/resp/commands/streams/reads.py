@@ -62,7 +62,7 @@ class _Arguments(NamedTuple):
 
 
 def _split(arguments: list[bytes]) -> _Arguments:
-    """The command, options, STREAMS, keys, and an id for each key"""
+    """Split XREAD or XREADGROUP into its options, its keys, and an id for each key."""
     options, at = {}, 1
     while at < len(arguments) - 1 and (name := arguments[at].upper()) in _VALUES:
         options[name] = arguments[at + 1 : at + 1 + _VALUES[name]]
@@ -83,7 +83,7 @@ def _keys(arguments: list[bytes]) -> list[bytes]:
 
 
 def _reply(found: list[tuple[bytes, bytes]], resp3: bool) -> bytes:
-    """`found`: the names of streams, and their encoded entries."""
+    """Encode the reply from the name and the encoded entries of each stream."""
     if resp3:
         return replies.pairs([part for name, entries in found for part in (replies.bulk(name), entries)], resp3)
     return replies.array([replies.array([replies.bulk(name), entries]) for name, entries in found])
@@ -120,13 +120,13 @@ def _xread(call: Call, arguments: list[bytes]) -> Request:
 
 
 def _start(with_last: bool, stream: Stream) -> Id:
-    """The id that `$` stands for, or `+`."""
+    """Return the id after which to read: for `$` the stream's last id, and for `+` the one before its last entry."""
     last = stream.entries(limit=1, reverse=True) if with_last else []
     return last[0][0] - 1 if last else stream.head().last
 
 
 class _GroupRead:
-    """One XREADGROUP."""
+    """The parsed arguments of one XREADGROUP, and the operations that deliver and requeue its entries."""
 
     def __init__(self, call: Call, given: _Arguments) -> None:
         if b"GROUP" not in given.options:
@@ -165,7 +165,8 @@ class _GroupRead:
         return groups.deliver(stream, self.group, self._consumer, self._count, self._acknowledged)
 
     async def _put_back(self, deliveries: list[tuple[Key, groups.Delivery]], session: Session) -> Failure | None:
-        """If this fails, the entries stay pending, and other consumers can claim them."""
+        """Return undelivered entries to their group. If that fails, they stay pending, and other consumers can claim
+        them."""
         for key, delivery in deliveries:
             take_back = partial(groups.take_back, name=self.group, delivery=delivery)
             undo = partial(access.update, key=key, function=take_back)
@@ -185,7 +186,7 @@ def _xreadgroup(call: Call, arguments: list[bytes]) -> Request:
 def _command(
     name: str, parse: Callable[[Call, list[bytes]], Request], arguments_min: int, summary: str, flags: tuple[str, ...]
 ) -> Command:
-    first = arguments_min - 2  # If there is no option.
+    first = arguments_min - 2  # The position of the first key if there are no options.
     command = blocking(
         name, parse, (arguments_min, ANY_NUMBER), summary, (*flags, "movablekeys"), GROUP, (first, first, 1)
     )

@@ -1,4 +1,4 @@
-"""Arguments and replies that several commands on streams share. Errors begin with the words of Redis."""
+"""Parsers and encoders that the commands on streams share. Errors begin with Redis's wording."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def number(text: bytes, problem: str = "value is not an integer or out of range"
 
 
 def bound(text: bytes, high: bool) -> Id:
-    """One end of a range, which includes it. `(` excludes the id that follows."""
+    """Parse the low or `high` bound of a range into an inclusive id. A leading `(` makes the bound exclusive."""
     if text in (b"-", b"+"):
         return ID_MAX if text == b"+" else 0
     found = parse_id(text.removeprefix(b"("), PART_MAX if high else 0)
@@ -40,7 +40,7 @@ def bound(text: bytes, high: bool) -> Id:
 def options(
     arguments: Sequence[bytes], flags: Sequence[bytes], valued: Sequence[bytes], problem: str = SYNTAX
 ) -> dict[bytes, bytes]:
-    """The value of each option; empty for a flag. `problem` may have `{}` for the unknown option."""
+    """Parse options into a dict, with an empty value for each flag. In `problem`, `{}` stands for an unknown option."""
     found, at = {}, 0
     while at < len(arguments):
         name = arguments[at].upper()
@@ -56,7 +56,7 @@ def options(
 
 
 def subcommand(arguments: list[bytes], known: Mapping[bytes, tuple[int, int]]) -> bytes:
-    """Its name in upper case. `known` has the least and the greatest number of arguments for each."""
+    """Check a subcommand, and return its name in upper case. `known` has the range of argument counts for each."""
     command, name = arguments[0].decode(), arguments[1].upper()
     if name not in known:
         raise CallerError(f"unknown subcommand '{replies.shown(arguments[1])}'. Try {command.upper()} HELP.")
@@ -78,7 +78,7 @@ def entries_reply(entries: Sequence[tuple[Id, list[bytes] | None]], resp3: bool)
 
 
 async def long_entries_reply(call: Call, entries: list[Entry]) -> bytes:
-    """The same, while other requests run. A long list is emptied."""
+    """Encode entries in steps, so that other requests can run. A long list of `entries` is emptied."""
     return await long_replies.array(call, entries, lambda one: entry_reply(*one, call.resp3), step=ENTRIES_PER_TURN)
 
 
@@ -95,6 +95,6 @@ def no_group(name: bytes, group: bytes) -> bytes:
 
 
 def in_group(arguments: list[bytes], reply: Function[bytes]) -> Function[bytes]:
-    """`reply`, if the group exists. The arguments begin with the command, the key and the group."""
+    """Wrap `reply` so that it returns NOGROUP if the group does not exist. The key and group are arguments 1 and 2."""
     name, group = arguments[1:3]
     return lambda stream: no_key_or_group(name, group) if stream.group(group) is None else reply(stream)
