@@ -54,7 +54,7 @@ def prepared(pages: PageSet, left: Record, right: Record, earlier: Merge | None)
         return end.value
 
 
-def rehearsed(pages: PageSet, record: Record, changes: tuple[Change, ...], event: tuple[int, int, int], rules: Rules):
+def precomputed(pages: PageSet, record: Record, changes: tuple[Change, ...], event: tuple[int, int, int], rules: Rules):
     """The replies and the record, if the write is worked out in steps."""
     rehearsal = IncrementalWrite(record, changes, event, rules.linear)
     list(rehearsing(pages, record, rehearsal, rules, FANOUT))

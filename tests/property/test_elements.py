@@ -34,11 +34,11 @@ from quorate.node.crdt.elements import COUNTER, EXPIRY, HASH, has_names, values
 from quorate.node.crdt.sums import (
     CATCH_UP_MS,
     DELIVERY_MS,
-    MARKS_KEPT_MS,
-    OLD_MARKS_MAX,
+    OLD_RESETS_MAX,
     REPAIR_MS,
-    mark_elements,
-    with_marks,
+    RESETS_KEPT_MS,
+    reset_elements,
+    with_observed_resets,
 )
 from quorate.node.crdt.writes import ElementWrite
 from quorate.node.store import got
@@ -65,7 +65,7 @@ class Event:
     resets: tuple[bytes, ...] = ()
     expiry_ms: int = NEVER
     """Of the key after it, as its replica saw that."""
-    sets_lifetime: bool = False
+    sets_expiry: bool = False
     spares: frozenset[Event] = frozenset()
     """Of a take: the increments that it has not handed out. It may leave them, if they have only expired."""
 
@@ -107,7 +107,9 @@ class Replica:
         self.actor += 1
         time = max(self.time(now_ms), seen.time + 1)
         new = update(self.record, seen, self.actor, time, b"0", "", kind, 0, 0)
-        elements = with_marks(self.record.elements, new.elements, seen.marks, (self.actor, new.clock[self.actor]), time)
+        elements = with_observed_resets(
+            self.record.elements, new.elements, seen.marks, (self.actor, new.clock[self.actor]), time
+        )
         self.record = Record(new.clock, new.siblings, elements)
 
     def set_lifetime(self, now_ms: int, expiry_ms: int) -> None:
@@ -184,7 +186,7 @@ class History:
             replica.actor += 1  # It has restarted.
         elif choice < 0.65 and self.lifetimes and replica.read(self.now_ms).found:
             replica.set_lifetime(self.now_ms, rng.choice([0, self.now_ms + 3, self.now_ms + 40, self.now_ms + 200]))
-            self.note(replica, sets_lifetime=True)
+            self.note(replica, sets_expiry=True)
         else:
             record, known = rng.choice(self.copies[-8:])
             replica.record, replica.known = sync(replica.record, record), replica.known | known
@@ -357,25 +359,25 @@ def test_a_long_partition_keeps_the_generation_that_the_other_side_knows_and_few
 @pytest.mark.parametrize("other", ["repaired", "unreachable", "just back"])
 def test_only_a_few_old_marks_stay_once_all_replicas_are_repaired(other: str) -> None:
     gone, here = Replica(1, Rules()), Replica(2, Rules(apart_since_ms=1_000 if other == "unreachable" else 0))
-    here.rules.contact_changed_ms = MARKS_KEPT_MS if other == "just back" else 0
-    fields = [HASH + b"%d" % number for number in range(2 * OLD_MARKS_MAX)]
+    here.rules.contact_changed_ms = RESETS_KEPT_MS if other == "just back" else 0
+    fields = [HASH + b"%d" % number for number in range(2 * OLD_RESETS_MAX)]
     gone.write(1_000, *[Change(ADD, field, 1) for field in fields])
     here.record = gone.record
     here.write(1_001, *[Change(ASSIGN, field, b"0") for field in fields])
-    here.write(1_002 + MARKS_KEPT_MS, Change(ADD, FIELDS[0], 1))
-    assert len(mark_elements(here.record.elements)) == (OLD_MARKS_MAX if other == "repaired" else len(fields))
+    here.write(1_002 + RESETS_KEPT_MS, Change(ADD, FIELDS[0], 1))
+    assert len(reset_elements(here.record.elements)) == (OLD_RESETS_MAX if other == "repaired" else len(fields))
 
 
 def test_old_marks_stay_while_readers_need_them() -> None:
     there, here = Replica(1, Rules()), Replica(2, Rules())
-    fields = [HASH + b"%d" % number for number in range(2 * OLD_MARKS_MAX)]
+    fields = [HASH + b"%d" % number for number in range(2 * OLD_RESETS_MAX)]
     there.write(1_000, *[Change(ADD, field, 50) for field in fields])
     here.record = there.record
     here.write(1_001, Change(CLEAR, b""))
     there.write(1_002, *[Change(ADD, field, 1) for field in fields])
     here.record = sync(here.record, there.record)
-    here.write(2 * MARKS_KEPT_MS, Change(ADD, FIELDS[0], 1))
-    assert set(totals(here.read(2 * MARKS_KEPT_MS)).values()) == {1}
+    here.write(2 * RESETS_KEPT_MS, Change(ADD, FIELDS[0], 1))
+    assert set(totals(here.read(2 * RESETS_KEPT_MS)).values()) == {1}
 
 
 def with_too_many_counters() -> tuple[Replica, Replica, list[bytes]]:
@@ -450,8 +452,8 @@ def test_a_reset_stays_exact_however_late_the_other_side_returns() -> None:
     here.record = away.record
     here.write(1_001, Change(ASSIGN, FIELDS[0], b"0"))
     away.write(1_002, Change(ADD, FIELDS[0], 1))
-    here.write(10 * MARKS_KEPT_MS, Change(ADD, FIELDS[0], 1))
-    assert totals(got(sync(here.record, away.record), 1, 10 * MARKS_KEPT_MS))[FIELDS[0]] == 2
+    here.write(10 * RESETS_KEPT_MS, Change(ADD, FIELDS[0], 1))
+    assert totals(got(sync(here.record, away.record), 1, 10 * RESETS_KEPT_MS))[FIELDS[0]] == 2
 
 
 def test_increments_that_the_second_release_gave_the_buckets_ttl_last_as_long_as_their_string() -> None:

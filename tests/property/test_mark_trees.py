@@ -19,7 +19,7 @@ from quorate.node.crdt.changes import ASSIGN, DELETE, Change
 from quorate.node.crdt.elements import EXPIRY, HASH, SORTED_SET, values
 from quorate.node.crdt.missed_writes import replies_of
 from quorate.node.crdt.sorted_sets import PagedSortedSet, SortedSet
-from quorate.node.crdt.sums import DELIVERY_MS, MARKS_KEPT_MS, marks_in
+from quorate.node.crdt.sums import DELIVERY_MS, RESETS_KEPT_MS, observed_resets_in
 from quorate.node.crdt.writes import ElementWrite
 from quorate.node.pages import layout
 from quorate.node.pages.mark_trees import LARGE_TREES_KEPT_MS, MANY_TREES, TREES_MAX, trees_in
@@ -28,7 +28,7 @@ from quorate.node.pages.merge import synced
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.partial_records import RecordWrite
 from quorate.node.store import got
-from tests.property.paged_records import FANOUT, changes_of, prepared, rehearsed, replicas, whole_keys, written
+from tests.property.paged_records import FANOUT, changes_of, precomputed, prepared, replicas, whole_keys, written
 from tests.sampling import examples
 
 members = st.lists(st.integers(0, 7), min_size=1, max_size=6)
@@ -81,7 +81,7 @@ class Copies:
         assert repr(replies_of(write.elements, [changes])) == repr(replies_of(model, [changes]))
         self.plain[at], self.paged[at] = model.result(), write.result()
         if len(changes) > 8:
-            self.paged[at] = rehearsed(self.pages, before, changes, event, rules)[1]
+            self.paged[at] = precomputed(self.pages, before, changes, event, rules)[1]
 
     def merge(self, at: int, other: int) -> None:
         pages, left, right = self.pages, self.paged[at], self.paged[other]
@@ -133,7 +133,7 @@ def test_a_long_merge_that_goes_on_gets_the_checkpoints_of_a_later_lifetime():
 
 
 def test_trees_stay_while_a_replica_is_away_and_no_merge_brings_dropped_ones_back():
-    pages, late_ms = PageSet(), MARKS_KEPT_MS + 10
+    pages, late_ms = PageSet(), RESETS_KEPT_MS + 10
     deleted = written(pages, counted(pages, Record({}, []), 1), DELETE, 2, 2, Rules())
     assign = changes_of(HASH, "assign", [0], 1)
     assert trees_in(written(pages, deleted, assign, 2, LARGE_TREES_KEPT_MS + 10, Rules()).elements)
@@ -155,12 +155,12 @@ def test_the_trees_of_a_key_are_bounded_and_no_marks_crowd_its_record():
     pages, record = PageSet(), Record({}, [])
     for number in range(TREES_MAX):
         record = written(pages, counted(pages, record, 2 * number + 1), DELETE, 2, 2 * number + 2, Rules())
-    assert len(trees_in(record.elements)) == TREES_MAX and not marks_in(record.elements)
+    assert len(trees_in(record.elements)) == TREES_MAX and not observed_resets_in(record.elements)
     full = counted(pages, record, 1_000)
     for changes in (DELETE, (Change(ASSIGN, EXPIRY, 5_000),)):
         with pytest.raises(CallerError):
             written(pages, full, changes, 2, 1_001, Rules())
     removed = written(pages, full, changes_of(HASH, "remove", list(range(8)), 0), 2, 1_001, Rules())
-    assert not marks_in(removed.elements)
+    assert not observed_resets_in(removed.elements)
     assert shown(pages, synced(pages, removed, counted(pages, full, 1_002, range(1))), 1_003) == [(b"0", b"5")]
     assert len(trees_in(written(pages, full, DELETE, 2, 2 * DELIVERY_MS, Rules()).elements)) == MANY_TREES // 2 + 1

@@ -27,7 +27,7 @@ from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt.changes import Change
 from quorate.node.crdt.merge import unseen_elements
 from quorate.node.crdt.missed_writes import replies_of
-from quorate.node.crdt.sums import marks_in
+from quorate.node.crdt.sums import observed_resets_in
 from quorate.node.pages import layout
 from quorate.node.pages.conflicts import Contest, contest_if_paged, telling
 from quorate.node.pages.partial_records import RecordWrite
@@ -108,7 +108,13 @@ class Key:
     def _shown(self, record: Record, before: Record) -> tuple[object, ...]:
         clock = [record.clock[actor] for actor in before.clock]
         siblings = [(one.value, one.kind, one.operation) for one in record.siblings]
-        return clock, len(record.clock), siblings, unseen_elements(record.elements, {}), set(marks_in(record.elements))
+        return (
+            clock,
+            len(record.clock),
+            siblings,
+            unseen_elements(record.elements, {}),
+            set(observed_resets_in(record.elements)),
+        )
 
 
 @examples(20)

@@ -36,8 +36,8 @@ from quorate.node.store import got
 from tests.property.paged_records import (
     FANOUT,
     kinds,
+    precomputed,
     prepared,
-    rehearsed,
     replicas,
     whole_keys,
     writes,
@@ -218,7 +218,7 @@ def test_writes_and_merges_of_pages_equal_those_of_elements(history: list[tuple]
             assert repr(replies_of(write.elements, [changes])) == replies
             before, plain[at], paged[at] = paged[at], model.result(), write.result()
             if len(changes) > 8:
-                in_steps, paged[at] = rehearsed(pages, before, changes, event, rules)
+                in_steps, paged[at] = precomputed(pages, before, changes, event, rules)
                 assert repr(in_steps) == replies
         assert layout.unpaged(pages, decode_record(encode_record(paged[at]))) == plain[at]
         assert_reads_alike(pages, paged[at], plain[at], now_ms)

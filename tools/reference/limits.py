@@ -72,7 +72,7 @@ _REQUESTS: Final = (
      f"Further commands wait in the socket. Each {limits.PIPELINE_REQUEST_ARGUMENTS} arguments count as a request."),
     ("Commands behind a blocked pop", _size(limits.BLOCKED_INPUT_BYTES_MAX), "The node disconnects the client."),
     ("Attempts to put back an undelivered element", f"{limits.ABANDONED_POP_MS_MAX // 3_600_000} hours",
-     f"{_time(limits.PUT_BACK_MS_MAX)} if a node has more than {limits.ABANDONED_POPS_MAX:,} pops in flight. "
+     f"{_time(limits.REQUEUE_MS_MAX)} if a node has more than {limits.ABANDONED_POPS_MAX:,} pops in flight. "
      "The node then logs `could not put back`."),
     ("Wait for the outcome of a pop or `GETDEL` in an always-writable bucket", _time(limits.TAKE_IN_DOUBT_MS_MAX),
      f"Meanwhile each replica keeps receipts for up to {limits.RECEIPT_SPANS_MAX:,} versions. Beyond either limit, "

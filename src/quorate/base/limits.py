@@ -197,12 +197,12 @@ WATCH_TURN_MS: Final = 100
 """How long a replica waits for a node that it has woken, before it wakes the next one."""
 WATCHES_MAX: Final = 100_000
 """Watches of blocked clients that one replica keeps. Further clients notice a write within `WATCH_RENEWAL_MS`."""
-PUT_BACK_MS_MAX: Final = 60_000
+REQUEUE_MS_MAX: Final = 60_000
 """How long a client waits while the outcome of its pop is unknown. The node then continues alone."""
 ABANDONED_POP_MS_MAX: Final = 24 * 60 * 60 * 1000
 """How long a node asks for the outcome of a pop, and tries to put back an undelivered element."""
 ABANDONED_POPS_MAX: Final = 10_000
-"""With more pops in flight than this, a node gives up after `PUT_BACK_MS_MAX`."""
+"""With more pops in flight than this, a node gives up after `REQUEUE_MS_MAX`."""
 TAKE_IN_DOUBT_MS_MAX: Final = 5 * 60 * 1000
 """How long a node asks for the outcome of a pop or GETDEL in an always-writable bucket."""
 RECEIPT_SPANS_MAX: Final = 200_000

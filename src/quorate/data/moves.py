@@ -27,7 +27,7 @@ from quorate.data.transactions.runner import atomically_if_possible
 from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.record_types import Elements
 from quorate.node.crdt import seen
-from quorate.node.crdt.changes import CLAIM_SOURCE, CLAIM_TARGET, RELEASE, REMOVE_SEEN, WITHDRAW, Change
+from quorate.node.crdt.changes import LOCK_SOURCE, LOCK_TARGET, RELEASE, REMOVE_SEEN, WITHDRAW, Change
 from quorate.node.crdt.elements import COUNTER, assigned_again
 from quorate.node.pages.adoption import HAS_CHANGED, Adoption
 
@@ -72,7 +72,7 @@ async def in_turn(session: Session, key: Key, body: Callable[[Session], Operatio
 
 async def claim_target(session: Session, key: Key, ends_ms: float = 0) -> None:
     """Take or renew the session's lock on `key`. If the lock had expired, others may have written the key since."""
-    await _claim(session, key, Change(CLAIM_TARGET, b"", session.claim), ends_ms)
+    await _claim(session, key, Change(LOCK_TARGET, b"", session.claim), ends_ms)
 
 
 def _new_token(session: Session) -> int:
@@ -85,7 +85,7 @@ async def _with_claims(session: Session, source: Key, keys: list[Key], body: Cal
     try:
         for key in sorted(keys):  # All moves lock their keys in the same order, to avoid deadlocks.
             asked.append(key)
-            claim = Change(CLAIM_SOURCE if key == source else CLAIM_TARGET, b"", token)
+            claim = Change(LOCK_SOURCE if key == source else LOCK_TARGET, b"", token)
             answer = await _claim(session, key, claim)
             if key == source and session.coordinates_edits(key):
                 session.claimed = key, answer.context.clock

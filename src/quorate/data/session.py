@@ -31,7 +31,7 @@ from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, Pu
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends
-from quorate.node.crdt.changes import NO_MARKS, REMOVE, writes_stream
+from quorate.node.crdt.changes import NO_RESETS, REMOVE, writes_stream
 from quorate.node.pages.selections import BEING_SELECTED
 from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore, MovedCopy
 from quorate.node.users.users import EVERYTHING, Account
@@ -206,7 +206,7 @@ class Session:
             answer = await steps.Wait(partial(send, request))
         if type(answer) is Failure:
             answer = await self._when_selected(send, request, answer)
-            if type(answer) is Failure and answer.kind == "caller" and answer.message == NO_MARKS:
+            if type(answer) is Failure and answer.kind == "caller" and answer.message == NO_RESETS:
                 # The command chose this form of write before the bucket changed, so the client is not at fault.
                 answer = HAS_REGISTERS
         self.hold(-size)

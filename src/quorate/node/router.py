@@ -62,9 +62,9 @@ from quorate.node.expiry.operation import ExpiryOperation, ExpiryReply
 from quorate.node.leases.completions import Receipts
 from quorate.node.leases.first_region import FirstRegionTurn, Takes
 from quorate.node.leases.lease_table import takes_data
-from quorate.node.leases.leases import Leases
 from quorate.node.leases.move_locks import Claims, first_region_ms, needs_one_coordinator
 from quorate.node.leases.origin_nodes import OriginNodes
+from quorate.node.leases.quorum_lease import Leases
 from quorate.node.leases.requeue import PutBacks
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.pages.replica.incremental_writes import select

@@ -19,7 +19,7 @@ from quorate.node.buckets.lone_spans import LoneSpans
 from quorate.node.consensus.register_store import RegisterStore
 from quorate.node.crdt.arrivals import Arrivals
 from quorate.node.crdt.decoded_records import DecodedRecords
-from quorate.node.leases.completion_store import ReceiptStore
+from quorate.node.leases.completion_store import CompletionStore
 from quorate.node.pages.replica.store import PageStore
 from quorate.node.retries.deduplication import has_list
 from quorate.node.retries.deduplication_store import DeduplicationStore
@@ -48,7 +48,7 @@ class NodeStorage(Storage):
         self.records.note_endings = self.note_endings
         self.new_versions = self.versions
         self.stamps = StampStore(engine, self.commits)
-        self.receipts = ReceiptStore(ports, self.commits)
+        self.receipts = CompletionStore(ports, self.commits)
         self.first_actor = 0
         """While this node writes without contact to any member, the oldest actor that it may use. Otherwise 0."""
         self.lone_spans = LoneSpans(ports, view, self)

@@ -40,13 +40,19 @@ from quorate.node.crdt.elements import (
     COUNTER,
     EXPIRY,
     LATEST,
-    MARK,
+    OBSERVED_RESET,
     elements_of_type,
     latest_time,
     shown_type,
     with_counter,
 )
-from quorate.node.crdt.sums import counting_marks, register_totals_in, resets_in, totals_in, without_marked
+from quorate.node.crdt.sums import (
+    context_resets_in,
+    effective_resets,
+    register_totals_in,
+    totals_in,
+    without_reset_increments,
+)
 from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.indexes.declarations import Index, IndexChange
 from quorate.node.indexes.feed_protocol import FeedList, FeedRequest
@@ -87,8 +93,8 @@ def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> G
             client_context(record, name) if shows else context_of(record, name), live_siblings(record, now_ms)
         )
     found = key_epoch_of(record, now_ms)
-    marks = counting_marks(record.elements, found.since)
-    elements = without_marked(found.elements, marks)
+    marks = effective_resets(record.elements, found.since)
+    elements = without_reset_increments(found.elements, marks)
     shown, kind = shown_type(found.siblings, elements), kind_of(found.expiry_ms, found.own)
     if shown not in (b"", COUNTER):
         collection = Collection(elements_of_type(elements, shown), found.expiry_ms, latest_time(record.elements), kind)
@@ -121,7 +127,7 @@ def written_context(record: Record | None, name: int) -> Context:
 def put_context(record: Record, seen: VersionVector, own: Sibling | None, name: int) -> Context:
     """`context_after`, with the marks that it covers."""
     context = context_after(record, seen, own, name)
-    return replace(context, marks=resets_in(record.elements)) if record.elements else context
+    return replace(context, marks=context_resets_in(record.elements)) if record.elements else context
 
 
 def record_of(found: GetResult) -> Record | None:
@@ -134,7 +140,7 @@ def record_of(found: GetResult) -> Record | None:
     names = (LATEST, EXPIRY) if own else (LATEST,)
     heads = tuple([Element(name, *collection.elements[0].dot, collection.time, lifetime) for name in names])
     marks = [
-        Element(MARK + place.to_bytes(4, "big"), *heads[0].dot, collection.time, replace(mark, reset=True))
+        Element(OBSERVED_RESET + place.to_bytes(4, "big"), *heads[0].dot, collection.time, replace(mark, reset=True))
         for place, mark in enumerate(collection.marks)
     ]
     return Record(clock, [], (heads[0], *marks, *heads[1:]) + collection.elements)  # noqa: RUF005

@@ -24,8 +24,6 @@ from quorate.node.consensus.registers import decode_register
 from quorate.node.crdt.changes import (
     ADD,
     ASSIGN,
-    CLAIM_SOURCE,
-    CLAIM_TARGET,
     CLEAR,
     EXCHANGE,
     GET_AND_EXPIRE,
@@ -33,6 +31,8 @@ from quorate.node.crdt.changes import (
     IF_PRESENT,
     IF_UNCHANGED,
     KEEP_EXPIRY,
+    LOCK_SOURCE,
+    LOCK_TARGET,
     PATCH,
     RAISE,
     RELEASE,
@@ -50,7 +50,7 @@ FIELD_LENGTH_MAX = 60
 ID_DIGITS = 1_000_000
 _ACTIONS = {ASSIGN: "assign", REMOVE: "remove", ADD: "add", RAISE: "raise", CLEAR: "clear"}
 _ACTIONS.update({EXCHANGE: "exchange", WITHDRAW: "withdraw", REMOVE_SEEN: "remove seen"})
-_ACTIONS.update({CLAIM_SOURCE: "claim source", CLAIM_TARGET: "claim target", RELEASE: "release"})
+_ACTIONS.update({LOCK_SOURCE: "claim source", LOCK_TARGET: "claim target", RELEASE: "release"})
 _ACTIONS.update({PATCH: "patch", KEEP_EXPIRY: "keep lifetime"})
 _ACTIONS.update({SWAP_EXPIRY: "swap lifetime", GET_AND_EXPIRE: "get and expire", RESCORE: "rescore"})
 _CONDITIONS = {IF_ABSENT: "if absent", IF_PRESENT: "if present", IF_UNCHANGED: "if unchanged"}

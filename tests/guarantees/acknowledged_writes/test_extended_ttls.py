@@ -10,7 +10,7 @@ from quorate.base.limits import EXPIRED_STRINGS_MAX
 from quorate.dynamo.versions.dotted_version_vectors import live_siblings
 from quorate.dynamo.versions.record import Record
 from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS, SUPERSEDED_KEPT_MS
-from quorate.node.crdt.elements import lifetime_elements
+from quorate.node.crdt.elements import expiry_elements
 from quorate.node.expiry import late_extensions
 from quorate.node.expiry.late_extensions import ALL_BOUNDARIES_MAX
 from tests.guarantees.support.clusters import record_at
@@ -166,7 +166,7 @@ def test_a_member_that_keeps_failing_does_not_make_keys_grow() -> None:
         interrupt(cluster)
     records = cluster.nodes[cluster.first].storage.records
     members, string = [records.previous(stored_key(cluster, key))[0] for key in (b"{k}0", b"{k}1")]
-    assert len(lifetime_elements(members.elements)) < ALL_BOUNDARIES_MAX + 20 and len(string.siblings) < 8
+    assert len(expiry_elements(members.elements)) < ALL_BOUNDARIES_MAX + 20 and len(string.siblings) < 8
 
 
 @pytest.mark.extended
@@ -284,7 +284,7 @@ def test_members_stay_while_another_replica_keeps_failing():
         assert cluster.call(cluster.second, on_numbered_key(0, generations(number, number + 1, 25))) == 1
         interrupt_the_third_replica(cluster)
     assert (
-        len(lifetime_elements(record_at(cluster, cluster.second, b"{k}0").elements))
+        len(expiry_elements(record_at(cluster, cluster.second, b"{k}0").elements))
         <= late_extensions.ALL_BOUNDARIES_MAX + 3
     )
     heal(cluster)

@@ -136,7 +136,7 @@ class Stalled:
         return getattr(self._node, name)
 
     def put(self, request: PutRequest, reply: Any) -> None:
-        if self._held or move_locks.is_claim(request):
+        if self._held or move_locks.is_lock_request(request):
             self._node.put(request, reply)
         else:
             self._held += [request, reply]

@@ -103,7 +103,7 @@ class Pop(Generic[R]):
         """True while the node should keep asking for the outcome. It continues after the client has had its reply,
         because no other node can save the element."""
         age_ms = self._server.clock.monotonic_ms() - self._began_ms
-        if age_ms < limits.PUT_BACK_MS_MAX:
+        if age_ms < limits.REQUEUE_MS_MAX:
             return True
         if self.taken is None or not _may_go_on_alone(self._call, self._began_ms):
             return False

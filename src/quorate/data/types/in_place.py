@@ -41,7 +41,7 @@ from quorate.node.crdt.changes import (
     Change,
 )
 from quorate.node.crdt.elements import EXPIRY
-from quorate.node.leases.lease_table import CLAIM_LAPSED, takes_turn
+from quorate.node.leases.lease_table import LOCK_LAPSED, needs_lease
 from quorate.node.pages.adoption import HAS_CHANGED, Adoption
 
 _ATTEMPTS_MIN: Final = 3
@@ -58,12 +58,12 @@ class Edit:
         self.changes: list[Change] = []
         self.is_possible = True
         """False if the edit does not fit into one write."""
-        self.takes_turn = False
+        self.needs_lease = False
         """True if the edit needs the key's lease, because it removes members or depends on their scores."""
         self._size_bytes = 2  # Room for the changes that `_write` adds.
 
     def add(self, change: Change) -> None:
-        self.takes_turn |= change.action in (REMOVE_SEEN, RESCORE)
+        self.needs_lease |= change.action in (REMOVE_SEEN, RESCORE)
         self._size_bytes += len(change.name) + (len(change.value) if isinstance(change.value, bytes) else 0)
         if len(self.changes) >= ELEMENTS_MAX or self._size_bytes > ELEMENTS_BYTES_MAX:
             self.is_possible = False
@@ -121,7 +121,7 @@ async def store(session: Session, target: Key, kind: bytes, kinds: bytes, source
         try:
             return await moves.in_turn(session, target, attempt, ends_ms)
         except Failed as error:
-            if error.failure.message == CLAIM_LAPSED:
+            if error.failure.message == LOCK_LAPSED:
                 last_read = None  # The write's condition was not tested.
             elif error.failure.message != HAS_CHANGED:
                 raise
@@ -145,7 +145,7 @@ async def _attempt(session: Session, key: Key, kind: bytes, source: Source, foun
         try:
             await session.put(PutRequest(*key, changes=adoption.changes()))
         except Failed as error:
-            if error.failure.message in (HAS_CHANGED, CLAIM_LAPSED):
+            if error.failure.message in (HAS_CHANGED, LOCK_LAPSED):
                 builder.discard(session.store.pages(*key).key, adoption)
             raise
         return size
@@ -161,7 +161,7 @@ async def _attempt(session: Session, key: Key, kind: bytes, source: Source, foun
 async def _write(session: Session, key: Key, kind: bytes, found: GetResult, edit: Edit) -> int:
     expires = found.collection is not None and found.collection.expiry_ms > 0
     changes = edit.changes
-    if not changes or edit.takes_turn or takes_turn((changes[0],)):
+    if not changes or edit.needs_lease or needs_lease((changes[0],)):
         # Begin with a no-op that takes the key's lease, and makes W replicas store what was read. A write that began
         # with `REMOVE_SEEN` would be taken for the end of a move, which needs the first region.
         changes.insert(0, Change(REMOVE, changes[0].name[:1] if changes else kind, None, IF_ABSENT))

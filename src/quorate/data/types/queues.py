@@ -17,7 +17,7 @@ from typing import Final, NamedTuple, cast
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.base.limits import PUT_BACK_MS_MAX
+from quorate.base.limits import REQUEUE_MS_MAX
 from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
@@ -200,7 +200,7 @@ async def persistently(session: Session, keys: list[Key], undo: Callable[[Sessio
     """Run `undo` until it succeeds. It is retried for a fixed time, and then for as long as the session keeps
     resolving. Returns the last failure."""
     clock, is_register = session.database.clock, session.is_register(keys[0])
-    ends_ms = clock.monotonic_ms() + PUT_BACK_MS_MAX
+    ends_ms = clock.monotonic_ms() + REQUEUE_MS_MAX
     seen: dict[Key, Context] = {}
     unknown: Failure | None = None
 

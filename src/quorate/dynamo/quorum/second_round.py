@@ -65,7 +65,7 @@ from quorate.dynamo.versions.record_types import CONTEXT_MARKS_MAX, EXPIRY_CHANG
 from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.node.crdt.elements import has_names, latest_time
 from quorate.node.crdt.merge import before_each
-from quorate.node.crdt.sums import marks_for, marks_in
+from quorate.node.crdt.sums import observed_resets_for, observed_resets_in
 
 
 def beside(own: Sibling, record: Record, last_write_wins: bool, elements_follow: bool) -> Context | None:
@@ -85,7 +85,7 @@ def beside(own: Sibling, record: Record, last_write_wins: bool, elements_follow:
     if lists_as_ended(record, own.operation):
         ended.append(own.operation)
     time = max([latest_time(record.elements), *[sibling.time for sibling in others]])
-    marks = [mark for mark in marks_in(record.elements) if mark.reset] + marks_for(record.elements)
+    marks = [mark for mark in observed_resets_in(record.elements) if mark.reset] + observed_resets_for(record.elements)
     return Context(record.clock, time, 0, latest_of(tuple(ended)), tuple(marks[:CONTEXT_MARKS_MAX]))
 
 

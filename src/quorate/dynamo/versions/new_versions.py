@@ -63,10 +63,15 @@ from quorate.dynamo.versions.version_vectors import covers, descends, end_of_blo
 from quorate.dynamo.versions.write_rules import HEALTHY, Rules
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt.changes import EXCHANGE, PATCH, Change
-from quorate.node.crdt.conditional_writes import can_follow
 from quorate.node.crdt.elements import has_names
 from quorate.node.crdt.merge import before_each, unseen_elements
-from quorate.node.crdt.sums import lacks_totals, misses_register_write, outgrows_log, resets_in, with_marks
+from quorate.node.crdt.sums import (
+    context_resets_in,
+    lacks_totals,
+    misses_register_write,
+    outgrows_log,
+    with_observed_resets,
+)
 from quorate.node.expiry.kept_expiry import KeptExpiry, lifetime_to_keep
 from quorate.node.expiry.late_extensions import spared_strings, with_room
 from quorate.node.expiry.unread import (
@@ -77,6 +82,7 @@ from quorate.node.expiry.unread import (
     with_unread,
     without_strings,
 )
+from quorate.node.leases.conditional_writes import can_follow
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.partial_records import RecordWrite
 from quorate.node.retries.operations import ENDED, FOREIGN_CONTEXT, done_before, stands_alone
@@ -398,7 +404,7 @@ class NewVersions:
         """`new`, with marks for the sums that its event has reset in `record`."""
         before = () if record is None else record.elements
         if before or context.marks:
-            return Record(new.clock, new.siblings, with_marks(before, new.elements, context.marks, dot, time))
+            return Record(new.clock, new.siblings, with_observed_resets(before, new.elements, context.marks, dot, time))
         return new
 
     def _timed(self, ended: tuple[int, ...]) -> tuple[int, ...]:
@@ -448,7 +454,7 @@ class NewVersions:
                 after = max(event.time, told.time, context_of(here).time)
                 event, marker = self._gone_on(event, marker, after, here.clock)
                 seen = replace(seen, clock={**seen.clock, event.actor: event.counter}, time=event.time)
-                elements = with_marks(elements, kept, marks, event.dot, event.time) if marks else elements
+                elements = with_observed_resets(elements, kept, marks, event.dot, event.time) if marks else elements
             new = sync(here, Record({**seen.clock, event.actor: event.counter}, [event], elements))
         else:
             # It has been replaced here. What it had to replace goes with it, unless that is later than all there is.
@@ -463,7 +469,7 @@ class NewVersions:
         if last_write_wins:
             new = resolve_last_write_wins(new, True)
         operations = operations_of([one for one in new.siblings if one.operation == own.operation])
-        clock, marks = before_each(kept, seen.clock), resets_in(new.elements)
+        clock, marks = before_each(kept, seen.clock), context_resets_in(new.elements)
         seen = Context(clock, seen.time, seen.key_hash, seen.ended, marks, (own.actor,), operations)
         return PutResult(seen, len(unbeaten(new.siblings))), encode_record(new), marker, NO_PREVIOUS, False
 

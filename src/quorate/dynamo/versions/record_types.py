@@ -166,7 +166,7 @@ Checkpoint = tuple[Counter, Count, Amount]
 
 
 class MarkedSum(Sum, frozen=True, tag=5):
-    """A sum with marks of its own (`node.crdt.marked_sums`). Its `amount` lacks what was reset."""
+    """A sum with marks of its own (`node.crdt.shard_resets`). Its `amount` lacks what was reset."""
 
     total: Amount
     reset: Count = 0

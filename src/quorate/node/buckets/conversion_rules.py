@@ -55,7 +55,7 @@ from quorate.dynamo.versions.dotted_version_vectors import (
 from quorate.dynamo.versions.hybrid_logical_clock import TIME_MAX
 from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
 from quorate.dynamo.versions.record_types import Element, Expiry
-from quorate.node.crdt.elements import COUNTER, has_names, lifetime_elements, shown_type
+from quorate.node.crdt.elements import COUNTER, expiry_elements, has_names, shown_type
 from quorate.node.expiry.key_epochs import KeyEpoch, claimed, has_generations, is_boundary, key_epoch_of
 from quorate.node.pages.layout import hidden_before, is_paged
 
@@ -105,13 +105,13 @@ def _with_one_lifetime(record: Record, now_ms: int) -> Record:
     if not found.siblings:
         return record
     elements, siblings, latest = record.elements, record.siblings, found.siblings[-1]
-    alone = claimed([], lifetime_elements(elements), (), now_ms)
+    alone = claimed([], expiry_elements(elements), (), now_ms)
     if alone.since > found.since or _ends_before(alone.expiry_ms, found):
         elements = tuple([_prolonged_claim(element, found) for element in elements])
-    if _ends_before(claimed([latest], lifetime_elements(elements), (), now_ms).expiry_ms, found):
+    if _ends_before(claimed([latest], expiry_elements(elements), (), now_ms).expiry_ms, found):
         siblings = [_prolonged_attempt(one, latest, found) for one in siblings]
         latest = _prolonged_attempt(latest, latest, found)
-    left = claimed([latest], lifetime_elements(elements), (), now_ms)
+    left = claimed([latest], expiry_elements(elements), (), now_ms)
     if left.expiry_ms != found.expiry_ms or left.own != found.own:
         elements = tuple([_exact_claim(element, found) for element in elements])
     return (

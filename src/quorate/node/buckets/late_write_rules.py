@@ -30,9 +30,9 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.dynamo.versions.actor import member_of, memberless_actor
 from quorate.dynamo.versions.record_types import Actor, Elements, Record
-from quorate.node.crdt.elements import MARK
+from quorate.node.crdt.elements import OBSERVED_RESET
 from quorate.node.crdt.merge import place_of
-from quorate.node.crdt.sums import counting_marks, without_marked
+from quorate.node.crdt.sums import effective_resets, without_reset_increments
 from quorate.node.pages import layout
 from quorate.node.pages.page_set import PageSet
 
@@ -110,7 +110,7 @@ def written_in(span: Span, pages: PageSet, record: Record, bucket_epoch: int) ->
     elements = [
         replace(one, actor=actors[one.actor])
         for one in _elements_since(pages, record, time)
-        if one.actor in actors and one.time >= time and one.name[:1] != MARK
+        if one.actor in actors and one.time >= time and one.name[:1] != OBSERVED_RESET
     ]
     if not siblings and not elements:
         return None
@@ -126,4 +126,4 @@ def _elements_since(pages: PageSet, record: Record, time: int) -> Elements:
         elements = layout.joined(
             others, [element for top in trees.values() for element in layout.elements_since(pages, top, time)]
         )
-    return without_marked(elements, counting_marks(elements, 0))
+    return without_reset_increments(elements, effective_resets(elements, 0))

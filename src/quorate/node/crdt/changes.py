@@ -43,9 +43,9 @@ was written later is removed too, so callers prefer `REMOVE_SEEN`."""
 REMOVE_SEEN: Final = 7
 """Remove exactly the versions and increments that `value` names (`node.crdt.seen`). The outcome is 1 if anything was
 removed, else 0."""
-CLAIM_SOURCE: Final = 8
+LOCK_SOURCE: Final = 8
 """Lock the key in order to move a value out of it (`node.leases.move_locks`). `value` is the move's token."""
-CLAIM_TARGET: Final = 9
+LOCK_TARGET: Final = 9
 """Lock the key in order to move a value into it. `value` is the move's token."""
 RELEASE: Final = 10
 """Release the move lock whose token is `value`. The outcome is 1 if the lock was still held, else 0."""
@@ -111,7 +111,7 @@ NOT_CONTINUED: Final = (
     "this collection has expired, or clients have removed or replaced it, since its first part was written. The key "
     "may hold only some of its members; import the whole collection again to replace it"
 )
-NO_MARKS: Final = "the bucket or the feature level has changed since the key was read"
+NO_RESETS: Final = "the bucket or the feature level has changed since the key was read"
 """The error of a `REMOVE_SEEN` on a key that cannot store observed resets. Senders of all releases match this text."""
 KEEP: Final = Change(KEEP_EXPIRY, EXPIRY)
 Changes = Annotated[tuple[Change, ...], Meta(max_length=CHANGES_MAX)]
@@ -234,7 +234,7 @@ def _is_possible(change: Change) -> bool:
         return change.action in (SWAP_EXPIRY, GET_AND_EXPIRE) and change.name == EXPIRY and isinstance(value, int)
     if change.action == REMOVE_SEEN:
         return isinstance(value, bytes)
-    if change.action in (CLAIM_SOURCE, CLAIM_TARGET, RELEASE):
+    if change.action in (LOCK_SOURCE, LOCK_TARGET, RELEASE):
         return isinstance(value, int)
     if change.action == RAISE:
         return kind == HYPERLOGLOG and isinstance(value, bytes)

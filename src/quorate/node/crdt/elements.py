@@ -30,7 +30,7 @@ from quorate.node.crdt.hyperloglog import REGISTERS
 LATEST: Final = b""
 """The name of the element that every write assigns, which sorts first. It records the time of the write, even of a
 removal, and the TTL that the write saw (`node.expiry.key_epochs`)."""
-MARK: Final = b" "
+OBSERVED_RESET: Final = b" "
 """The name prefix of elements that hold observed resets (`node.crdt.sums`). They sort after `LATEST`."""
 EXPIRY: Final = b"!"
 """The name of the element that holds a TTL set by a command. All values sort after it."""
@@ -213,7 +213,7 @@ def latest_time(elements: Elements) -> int:
     return time
 
 
-def lifetime_elements(elements: Elements) -> Elements:
+def expiry_elements(elements: Elements) -> Elements:
     """The elements that record the key's TTL: `LATEST` and `EXPIRY`."""
     for at in range(len(elements)):
         if (name := elements[at].name) and name != EXPIRY:

@@ -27,6 +27,7 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.last_write_wins import is_beaten, unbeaten
 from quorate.dynamo.versions.record_types import (
     BLIND,
+    EXPIRY_CHANGED,
     TOMBSTONE,
     Actor,
     Dot,
@@ -40,10 +41,17 @@ from quorate.dynamo.versions.record_types import (
 )
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS, SUPERSEDED_KEPT_MS, Rules
-from quorate.node.crdt.counter_resets import claimed_since, since_after_drain
-from quorate.node.crdt.elements import EXPIRY, LATEST, elements_of, has_names, lifetime_elements
+from quorate.node.crdt.elements import EXPIRY, LATEST, elements_of, expiry_elements, has_names
 from quorate.node.crdt.merge import place_of
-from quorate.node.crdt.sums import Run, counting_marks, for_register, is_run, mark_elements, marks_after, marks_for
+from quorate.node.crdt.sums import (
+    Run,
+    effective_resets,
+    for_register,
+    is_shard,
+    observed_resets_for,
+    reset_elements,
+    resets_after,
+)
 from quorate.node.expiry.kept_expiry import KeptExpiry
 from quorate.node.expiry.key_epochs import KeyEpoch, boundary_at, claimed, has_generations, is_boundary, key_epoch_of
 from quorate.node.expiry.late_extensions import (
@@ -77,13 +85,13 @@ class ElementEvent:
         """True if concurrent writes are possible, so the record must keep shards, observed resets and expired
         epochs."""
         self.found = found = self._generation()
-        self.marks: dict[Run, Mark] = counting_marks(record.elements, found.since) if found.elements else {}
+        self.marks: dict[Run, Mark] = effective_resets(record.elements, found.since) if found.elements else {}
         if rules.linear and self.marks:  # These resets predate the conversion of the bucket.
             found.elements, self.marks = for_register(found.elements, self.marks), {}
         self.since = found.since
         self.expiry_ms = found.expiry_ms
         self.own = found.own
-        self.sets_lifetime = False
+        self.sets_expiry = False
         self.drops_lifetime = False
         """True if the key returns to the bucket's `ttl`."""
         self.kept: KeptExpiry = NOTHING_KEPT
@@ -92,7 +100,7 @@ class ElementEvent:
         """False if the event only withdraws a write that should have been refused."""
         self.reset_names: set[bytes] = set()
         """The names of the elements that the event has assigned or removed."""
-        self.seen_marks: list[Mark] = []
+        self.new_resets: list[Mark] = []
         """Observed resets for the shards that the event has removed up to a given increment."""
         self.removed_strings: set[Dot] = set()
         self._removed_copies: set[tuple[bytes, Actor, int]] = set()
@@ -121,7 +129,7 @@ class ElementEvent:
         # TTL.
         if found.elements and has_generations(record.elements):
             return found
-        heads = lifetime_elements(record.elements) if found.elements else ()
+        heads = expiry_elements(record.elements) if found.elements else ()
         found = claimed(found.siblings, heads, found.elements, self.now_ms)
         if record.elements and self.merges:
             found.since = claimed_since(record, found)
@@ -129,20 +137,20 @@ class ElementEvent:
 
     def begin_key_epoch(self) -> None:
         """Begin a new epoch: the key is empty, so the next write creates it."""
-        self.since, self.expiry_ms, self.own, self.sets_lifetime = self.time, 0, False, False
+        self.since, self.expiry_ms, self.own, self.sets_expiry = self.time, 0, False, False
 
     def forget_lifetime(self) -> None:
         """Drop the TTL for a new value that replaces the live one within the same epoch."""
-        self.expiry_ms, self.own, self.sets_lifetime, self.drops_lifetime = 0, False, False, True
+        self.expiry_ms, self.own, self.sets_expiry, self.drops_lifetime = 0, False, False, True
         self.kept = NOTHING_KEPT
 
-    def since_after_drain(self) -> int:
+    def since_after_read_and_reset(self) -> int:
         """The start of the epoch for a number that replaces the one that this event has read."""
         if not self.merges:
             return self.time
-        if self.cleared or self.sets_lifetime or self.since != self.found.since:
+        if self.cleared or self.sets_expiry or self.since != self.found.since:
             return self.since  # The key is new, or an earlier request of this event has changed it.
-        return since_after_drain(self._record, self.found, self.time)
+        return since_after_read_and_reset(self._record, self.found, self.time)
 
     def remove_strings(self, dots: list[Dot]) -> None:
         self.removed_strings.update(dots)
@@ -251,7 +259,7 @@ class ElementEvent:
         """The siblings after the event has written `string`. It replaces all others, except that a patch or copy keeps
         expired strings whose TTL another node may have extended."""
         kept = self.kept if self.merges else NOTHING_KEPT
-        kept = kept.changed(self.time, self.now_ms, self.expiry_ms) if self.sets_lifetime else kept
+        kept = kept.changed(self.time, self.now_ms, self.expiry_ms) if self.sets_expiry else kept
         blind = bool(string.kind & BLIND)
         kind = kept.kind(self.expiry_ms, self.own, blind and self.merges)
         new = self._new_sibling(string.value, string.content_type, kind, self.expiry_ms)
@@ -308,7 +316,7 @@ class ElementEvent:
         found: list[Element] = []
         elements = [
             element
-            for element in lifetime_elements(self._record.elements)
+            for element in expiry_elements(self._record.elements)
             if element.time < before and is_boundary(element)
         ]
         for element in sorted(elements, key=_time):
@@ -376,7 +384,7 @@ class ElementEvent:
         for name in sorted(self.reset_names):
             times = [element.time for element in elements_of(self.found.expired, name) if element.time >= keeps_from]
             for new in elements_of(elements, name) if times else ():
-                if new.dot == (self.actor, self.counter) and not is_run(new):
+                if new.dot == (self.actor, self.counter) and not is_shard(new):
                     copies.append(Element(name, self.actor, self.counter + 2, min(times), new.value))
         return tuple(copies)
 
@@ -406,7 +414,7 @@ class ElementEvent:
 
     def _with_lifetime(self, string: Sibling) -> Sibling:
         expiry_ms = self.expiry_ms
-        if self.sets_lifetime:
+        if self.sets_expiry:
             return with_lifetime(string, expiry_ms, self.now_ms)
         outlives = expiry_ms and not 0 < string.expiry_ms <= expiry_ms
         if outlives and not self.own and own_expiry_ms(string.kind, string.expiry_ms) < 0:
@@ -419,7 +427,7 @@ class ElementEvent:
         kept: list[Element] = []
         ended: Element | None = None
         if not self.cleared and has_names(self._record.elements):
-            for element in lifetime_elements(self._record.elements):
+            for element in expiry_elements(self._record.elements):
                 if element.name != EXPIRY:
                     continue
                 if isinstance(element.value, int) and (element.value < 0 or self._outlives_old_elements()):
@@ -429,11 +437,11 @@ class ElementEvent:
                         ended is None or _expiry_in(ended) < _expiry_in(element)
                     ):
                         ended = element if 0 < _expiry_in(element) <= self.since >> LOGICAL_BITS else ended
-                elif lives and not (self.sets_lifetime or self.drops_lifetime) and self.since == self.found.since:
+                elif lives and not (self.sets_expiry or self.drops_lifetime) and self.since == self.found.since:
                     kept.append(element)
         if ended is not None:
             kept.append(ended)
-        if lives and self.sets_lifetime:
+        if lives and self.sets_expiry:
             kept.append(self.element(EXPIRY, Expiry(self.since, self.expiry_ms, True)))
         return sorted(kept, key=place_of) if len(kept) > 1 else kept
 
@@ -443,18 +451,53 @@ class ElementEvent:
 
     def _marks(self, live: Elements, values: Elements) -> list[Element]:
         elements = self._record.elements
-        new = list(self.seen_marks)
+        new = list(self.new_resets)
         if self.cleared:
-            new += marks_for(elements)
+            new += observed_resets_for(elements)
         elif self.reset_names:
             for name in sorted(self.reset_names):
-                new += marks_for(elements_of(elements, name))
-        if self.sets_lifetime and self.expiry_ms:
-            new += marks_for([element for element in live if element.actor != self.actor], reset=False)
+                new += observed_resets_for(elements_of(elements, name))
+        if self.sets_expiry and self.expiry_ms:
+            new += observed_resets_for([element for element in live if element.actor != self.actor], reset=False)
         dot, in_touch_ms = (self.actor, self.counter), self._rules.in_touch_ms(self.now_ms)
-        return marks_after(mark_elements(elements), new, values, dot, self.time, self.found.since, in_touch_ms)
+        return resets_after(reset_elements(elements), new, values, dot, self.time, self.found.since, in_touch_ms)
 
 
 def _expiry_in(element: Element) -> int:
     value = element.value
     return value.expiry_ms if isinstance(value, Expiry) else value if isinstance(value, int) else 0
+
+
+# Continues a counter's epoch across a read-and-reset, such as GETSET.
+#
+# GETSET writes a plain string, which would normally begin a new epoch of the key. A replica that has not received it
+# keeps counting under the old TTL, and may see that expire. The merge would then hide those increments, although the
+# key always existed here and no client has read them. So the new string gets a `LATEST` element that continues the old
+# epoch (`node.expiry.key_epochs`), and so does each string that replaces it in the same way.
+
+
+def claimed_since(record: Record, found: KeyEpoch) -> int:
+    """The HLC time at which the epoch of the plain strings in `found` began."""
+    since = found.since
+    for element in elements_of(record.elements, LATEST) if found.siblings else ():
+        # The read-and-reset or a later change of the TTL wrote this element. Earlier ones belong to another value.
+        if isinstance(element.value, Expiry) and element.time >= found.since and not is_boundary(element):
+            since = min(since, element.value.since)
+    return since
+
+
+def since_after_read_and_reset(record: Record, found: KeyEpoch, time: int) -> int:
+    """The start of the epoch of a number that replaces `found` at the HLC `time`. For a new epoch, that is `time`.
+
+    The new value must record the original start, because a replica that saw the old TTL expire drops its record of it.
+    """
+    strings = found.siblings
+    is_continued = bool(strings) and found.since < strings[0].time
+    return found.since if is_continued or found.expiry_ms or _may_be_prolonged(record, found) else time
+
+
+def _may_be_prolonged(record: Record, found: KeyEpoch) -> bool:
+    """True if a command has changed the TTL in this epoch."""
+    if any(element.time >= found.since for element in elements_of(record.elements, EXPIRY)):
+        return True
+    return any(one.kind // EXPIRY_CHANGED > 1 for one in found.siblings)  # Some puts begin with a count of 1.

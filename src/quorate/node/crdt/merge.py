@@ -24,8 +24,8 @@ from quorate.dynamo.versions.record_types import (
     VersionVector,
 )
 from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
-from quorate.node.crdt.elements import MARK
-from quorate.node.crdt.marked_sums import joined_twins
+from quorate.node.crdt.elements import OBSERVED_RESET
+from quorate.node.crdt.shard_resets import joined_twins
 
 _BLOCK_ELEMENTS: Final = 256
 """The most elements that `differences` compares as one block. It must be a power of 4."""
@@ -133,7 +133,7 @@ def unseen_elements(elements: Elements, seen: VersionVector) -> Elements:
         [
             element
             for element in elements
-            if end_of_block(seen.get(element.actor, 0)) < element.counter and element.name[:1] != MARK
+            if end_of_block(seen.get(element.actor, 0)) < element.counter and element.name[:1] != OBSERVED_RESET
         ]
     )
 

@@ -40,9 +40,9 @@ from quorate.node.crdt.elements import (
     EXPIRY,
     elements_of,
     elements_of_type,
+    expiry_elements,
     greatest_bytes,
     has_names,
-    lifetime_elements,
     value_elements,
 )
 from quorate.node.crdt.merge import differences, place_of
@@ -91,7 +91,7 @@ def put_writers(record: Record, known: VersionVector) -> list[int]:
     elements.
     """
     actors = [one.actor for one in record.siblings if not covers(known, one.actor, one.counter)]
-    of_elements = [element.actor for element in lifetime_elements(record.elements)]
+    of_elements = [element.actor for element in expiry_elements(record.elements)]
     for actor, counter in record.clock.items():
         if counter > known.get(actor, 0) and actor not in of_elements and actor not in actors:
             actors.append(actor)
@@ -252,7 +252,7 @@ class FirstEvent:
         action, known = requests[0][0].action, self.built_on.clock
         if action == CLEAR:
             dots = [one.dot for one in before.siblings if one.kind != TOMBSTONE]
-            dots += [element.dot for element in lifetime_elements(before.elements) + value_elements(before.elements)]
+            dots += [element.dot for element in expiry_elements(before.elements) + value_elements(before.elements)]
             return any(not covers(known, *dot) for dot in dots)
         if action != ASSIGN:
             return False

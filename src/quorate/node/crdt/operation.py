@@ -43,7 +43,6 @@ from quorate.dynamo.versions.write_rules import Rules
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.buckets.live_buckets import RETIRED
 from quorate.node.crdt.changes import ADD, ASSIGN, DELETE, EXCHANGE, RAISE, Change, is_long, keeps_expiry
-from quorate.node.crdt.conditional_writes import is_conditional
 from quorate.node.crdt.early_results import Forwarder
 from quorate.node.crdt.edits import edits_between
 from quorate.node.crdt.elements import EXPIRY
@@ -53,6 +52,7 @@ from quorate.node.crdt.missed_writes import FirstEvent, Reply, last_writer, need
 from quorate.node.crdt.open_puts import records_after
 from quorate.node.crdt.rules import rules_of
 from quorate.node.expiry.key_epochs import holds_values
+from quorate.node.leases.conditional_writes import is_conditional
 from quorate.node.leases.handover import Handover
 from quorate.node.leases.lease_rules import (
     Refusal,
@@ -62,9 +62,9 @@ from quorate.node.leases.lease_rules import (
     refusal_of_takes,
     refusal_of_turn,
 )
-from quorate.node.leases.lease_table import WRITE, is_of_move, takes_turn
-from quorate.node.leases.leases import Turn, are_majorities, no_majority_to_take
-from quorate.node.leases.taken_spans import shows_increments
+from quorate.node.leases.lease_table import WRITE, is_of_move, needs_lease
+from quorate.node.leases.quorum_lease import QuorumLease, are_majorities, no_majority_to_take
+from quorate.node.leases.taken_versions import shows_increments
 from quorate.node.pages.incremental_write import IncrementalWrite
 from quorate.node.pages.layout import is_paged
 from quorate.node.pages.long_writes import adapts
@@ -141,7 +141,7 @@ class ElementOperation:
         self._usual_coordinator = 0
         """The other replica that changes this key, as far as this node can tell; 0: this node does."""
         self._rehearsals = self._put_waits = 0
-        self._turn: Turn | None = None
+        self._turn: QuorumLease | None = None
         self._handover: Handover | None = None
         self._lasting = -1
         """The digest of a record that W nodes hold."""
@@ -267,9 +267,9 @@ class ElementOperation:
         """True if the turn is taken first, or again. The operation then starts again."""
         turn = self._turn
         if turn is None:
-            if not any(map(takes_turn, self._changes)):
+            if not any(map(needs_lease, self._changes)):
                 return False
-            turn = self._turn = Turn(self._node, self._key, WRITE)
+            turn = self._turn = QuorumLease(self._node, self._key, WRITE)
             self._reads_all = any(map(is_conditional, self._changes))
         elif self._held or not turn.is_stale():
             return False

@@ -12,7 +12,7 @@ from quorate.dynamo.versions.dotted_version_vectors import latest_of, name_of_pu
 from quorate.dynamo.versions.record_types import Actor, Context, Element, Sibling
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.node.crdt.elements import COUNTER
-from quorate.node.crdt.sums import marks_for
+from quorate.node.crdt.sums import observed_resets_for
 
 _DECODER = msgspec.msgpack.Decoder(Context)
 
@@ -36,7 +36,7 @@ def of_elements(elements: Iterable[Element]) -> bytes:
     since = min(
         [element.time for element in elements], default=0
     )  # The clock also covers older elements that had expired, and `since` excludes them.
-    return msgspec.msgpack.encode(Context(clock, marks=tuple(marks_for(elements)), since=since))
+    return msgspec.msgpack.encode(Context(clock, marks=tuple(observed_resets_for(elements)), since=since))
 
 
 def includes(context: Context, string: Sibling) -> bool:

@@ -64,20 +64,20 @@ from quorate.node.crdt.elements import (
     EXPIRY,
     HASH,
     HYPERLOGLOG,
-    MARK,
+    OBSERVED_RESET,
     SORTED_SET,
     amount_in,
     elements_of,
-    lifetime_elements,
+    expiry_elements,
     value_elements,
 )
 from quorate.node.crdt.hyperloglog import REGISTERS
-from quorate.node.crdt.marked_sums import rest_of
+from quorate.node.crdt.shard_resets import rest_of
 from quorate.node.crdt.sketches import has_log, sketch_in
 from quorate.node.pages.layout import are_paged
 
-MARKS_KEPT_MS: Final = 30 * 86_400_000
-OLD_MARKS_MAX: Final = 64
+RESETS_KEPT_MS: Final = 30 * 86_400_000
+OLD_RESETS_MAX: Final = 64
 REPAIR_MS: Final = 86_400_000
 """The time allowed for repair to deliver the shards of a replica that has returned."""
 DELIVERY_MS: Final = 60_000
@@ -102,7 +102,7 @@ _time: Final = attrgetter("time")
 _MARK_NAME: Final = Struct(">QQQ?")
 
 
-def run_of(element: Element) -> Run:
+def shard_of(element: Element) -> Run:
     """The identity of the counter shard or sketch in `element`."""
     value = element.value
     return (
@@ -112,12 +112,12 @@ def run_of(element: Element) -> Run:
     )
 
 
-def is_run(element: Element) -> bool:
+def is_shard(element: Element) -> bool:
     """True if `element` is a counter shard or a sketch with a log, and False if it was assigned."""
     return _total_in(element) is not None
 
 
-def mark_elements(elements: Elements) -> Elements:
+def reset_elements(elements: Elements) -> Elements:
     """The elements that hold observed resets and checkpoints."""
     for at in range(len(elements)):
         if name := elements[at].name:
@@ -125,18 +125,18 @@ def mark_elements(elements: Elements) -> Elements:
     return ()
 
 
-def marks_in(elements: Elements) -> list[Mark]:
-    return [element.value for element in mark_elements(elements) if isinstance(element.value, Mark)]
+def observed_resets_in(elements: Elements) -> list[Mark]:
+    return [element.value for element in reset_elements(elements) if isinstance(element.value, Mark)]
 
 
-def marks_for(elements: Iterable[Element], reset: bool = True) -> list[Mark]:
+def observed_resets_for(elements: Iterable[Element], reset: bool = True) -> list[Mark]:
     """The observed resets that a write stores for the shards among `elements`; checkpoints if `reset` is False."""
     marks = []
     for element in elements:
         amount = _total_in(element)
         if amount is not None:
             marks.append(
-                Mark(element.name, element.actor, run_of(element)[2], element.counter, element.time, amount, reset)
+                Mark(element.name, element.actor, shard_of(element)[2], element.counter, element.time, amount, reset)
             )
     return marks
 
@@ -149,11 +149,11 @@ def _total_in(element: Element) -> int | float | None:
     return value.total if type(value) is MarkedSum else amount_in(value)
 
 
-def counting_marks(elements: Elements, since: int) -> dict[Run, Mark]:
+def effective_resets(elements: Elements, since: int) -> dict[Run, Mark]:
     """The observed reset that readers subtract from each shard. Checkpoints count if they precede `since`, the HLC time
     at which the key's current epoch began."""
     found: dict[Run, Mark] = {}
-    for mark in marks_in(elements):
+    for mark in observed_resets_in(elements):
         if mark.reset or mark.time < since:
             run = (mark.name, mark.actor, mark.run)
             if run not in found or found[run].counter < mark.counter:
@@ -161,7 +161,7 @@ def counting_marks(elements: Elements, since: int) -> dict[Run, Mark]:
     return found
 
 
-def without_marked(elements: Elements, marks: dict[Run, Mark]) -> Elements:
+def without_reset_increments(elements: Elements, marks: dict[Run, Mark]) -> Elements:
     """`elements`, with each shard reduced to the increments that its observed reset did not see."""
     if not marks:
         return elements
@@ -176,7 +176,7 @@ def without_marked(elements: Elements, marks: dict[Run, Mark]) -> Elements:
             element = elements[at]
             at += 1
             amount = _total_in(element)
-            mark = None if amount is None else marks.get(run_of(element))
+            mark = None if amount is None else marks.get(shard_of(element))
             if amount is None or mark is None:
                 result.append(element)
             elif mark.counter < element.counter:
@@ -189,8 +189,8 @@ def for_register(elements: Elements, marks: dict[Run, Mark]) -> Elements:
     """Apply the observed resets for a register, which then drops them. The remainder of a shard becomes a plain sum, or
     an earlier context would subtract its part again."""
     left = []
-    for element in without_marked(elements, marks):
-        is_rest = isinstance(element.value, Sum) and run_of(element) in marks
+    for element in without_reset_increments(elements, marks):
+        is_rest = isinstance(element.value, Sum) and shard_of(element) in marks
         left.append(
             Element(element.name, element.actor, element.counter, element.time, amount_in(element.value))
             if is_rest
@@ -208,7 +208,7 @@ def _rest(element: Element, amount: int | float, mark: Mark) -> Sum | bytes:
     return Sum(mark.run, rest)
 
 
-def marks_after(
+def resets_after(
     before: Elements, new: list[Mark], values: Elements, dot: Dot, time: int, since: int, in_touch_ms: int | None
 ) -> list[Element]:
     """The elements that hold observed resets after the event `dot`, sorted. Raises `CallerError` if `new` does not fit.
@@ -231,8 +231,10 @@ def marks_after(
     for mark in new:
         _keep(kept, Element(_name_of(mark, mark.reset), dot[0], dot[1], time, mark), mark, values, dot[0])
     elements = list(kept.values())
-    if in_touch_ms is not None and in_touch_ms >= REPAIR_MS and len(elements) > OLD_MARKS_MAX:
-        elements = _without(elements, _spare(elements, values, time - (MARKS_KEPT_MS << LOGICAL_BITS))[:-OLD_MARKS_MAX])
+    if in_touch_ms is not None and in_touch_ms >= REPAIR_MS and len(elements) > OLD_RESETS_MAX:
+        elements = _without(
+            elements, _spare(elements, values, time - (RESETS_KEPT_MS << LOGICAL_BITS))[:-OLD_RESETS_MAX]
+        )
     if not _fit(elements):
         elements = _with_room(kept, elements, values, time, in_touch_ms)
         if adds_marks and len(elements) > len(before) and not _fit(elements):
@@ -240,43 +242,45 @@ def marks_after(
     return sorted(elements, key=_name)
 
 
-def may_drop_marks(elements: Elements, written: list[Element], now_ms: int) -> bool:
+def may_drop_resets(elements: Elements, written: list[Element], now_ms: int) -> bool:
     """False if a write that replaces at most `written` cannot drop an observed reset for its age or for room.
 
     `resets_after` then looks up only the writer's own shards, and those whose checkpoints have taken effect.
     """
-    marks = mark_elements(elements)
-    old_before = (now_ms - MARKS_KEPT_MS // 2) << LOGICAL_BITS
+    marks = reset_elements(elements)
+    old_before = (now_ms - RESETS_KEPT_MS // 2) << LOGICAL_BITS
     # Each checkpoint may add a reset, and each shard a reset and a checkpoint.
     size_bytes = sum(map(_size_of, marks)) + sum([_MARK_BYTES + len(element.name) for element in written])
     return 2 * size_bytes > ELEMENTS_BYTES_MAX or any(element.time < old_before for element in marks)
 
 
-def require_room_for_marks(count: int, name_bytes: int = 0) -> None:
+def require_room_for_resets(count: int, name_bytes: int = 0) -> None:
     """Raise `CallerError` if a key cannot hold observed resets for `count` shards. The check reads no pages."""
     if count * (_MARK_BYTES + name_bytes) > ELEMENTS_BYTES_MAX:
         raise CallerError(_TOO_MANY_MARKS)
 
 
-def with_marks(before: Elements, kept: Elements, seen: tuple[Mark, ...], dot: Dot, time: int) -> Elements:
+def with_observed_resets(before: Elements, kept: Elements, seen: tuple[Mark, ...], dot: Dot, time: int) -> Elements:
     """The elements after the put `dot`: those of `before` that it has `kept`, and observed resets for the others.
 
     `seen` are the observed resets in the put's context. Raises `CallerError` if they do not fit.
     """
     standing = set(kept)
-    new = [mark for mark in seen if mark.reset] + marks_for([element for element in before if element not in standing])
+    new = [mark for mark in seen if mark.reset] + observed_resets_for(
+        [element for element in before if element not in standing]
+    )
     # Store the context's resets again: another replica may have dropped this node's copy for an equal one, which the
     # put replaces.
     carried = set(seen)
-    older = tuple([element for element in mark_elements(before) if element.value not in carried])
-    marks = marks_after(older, new, kept, dot, time, 0, None if PARTIAL in carried else 0)
-    at = bisect_left(kept, MARK, key=_name)
+    older = tuple([element for element in reset_elements(before) if element.value not in carried])
+    marks = resets_after(older, new, kept, dot, time, 0, None if PARTIAL in carried else 0)
+    at = bisect_left(kept, OBSERVED_RESET, key=_name)
     return kept[:at] + tuple(marks) + kept[at:]
 
 
-def resets_in(elements: Elements) -> tuple[Mark, ...]:
+def context_resets_in(elements: Elements) -> tuple[Mark, ...]:
     """The observed resets that a context must carry, because a put with that context replaces the stored ones."""
-    resets = [mark for mark in marks_in(elements) if mark.reset]
+    resets = [mark for mark in observed_resets_in(elements) if mark.reset]
     if len(resets) > CONTEXT_SUMS_MAX:
         return (*[mark for mark in resets if mark.name == COUNTER], PARTIAL)
     return tuple(resets)
@@ -285,16 +289,18 @@ def resets_in(elements: Elements) -> tuple[Mark, ...]:
 def totals_in(elements: Elements) -> tuple[Mark, ...]:
     """The resets and shard totals for the context of a read, so that a put with it resets only the increments read."""
     if len(elements) <= CONTEXT_SUMS_MAX:
-        totals = marks_for(elements)
+        totals = observed_resets_for(elements)
         is_partial = are_paged(elements) and any(map(_has_paged_sums, elements))
     else:  # Looking at each element would slow down every read.
         # An actor adds only to its latest sketch.
-        last = {mark.actor: mark for mark in marks_for(elements_of(elements, HYPERLOGLOG))}
-        totals = marks_for(elements_of(elements, COUNTER)) + sorted(last.values(), key=_time)[-CONTEXT_SUMS_MAX:]
+        last = {mark.actor: mark for mark in observed_resets_for(elements_of(elements, HYPERLOGLOG))}
+        totals = (
+            observed_resets_for(elements_of(elements, COUNTER)) + sorted(last.values(), key=_time)[-CONTEXT_SUMS_MAX:]
+        )
         is_partial = _has_type(elements, HASH) or _has_type(elements, SORTED_SET)
     if is_partial:
         totals.append(PARTIAL)
-    return resets_in(elements) + tuple(totals)
+    return context_resets_in(elements) + tuple(totals)
 
 
 def register_totals_in(elements: Elements) -> tuple[Mark, ...]:
@@ -327,7 +333,7 @@ def lacks_totals(record: Record | None, seen: Context) -> bool:
     carried = {(mark.name, mark.actor, mark.run) for mark in seen.marks}
     for element in elements:
         value, known = element.value, end_of_block(seen.clock.get(element.actor, 0))
-        if isinstance(value, Sum) and value.run <= known < element.counter and run_of(element) not in carried:
+        if isinstance(value, Sum) and value.run <= known < element.counter and shard_of(element) not in carried:
             return True
     return False
 
@@ -350,7 +356,7 @@ def _includes_sketch_read(element: Element, record: Record, seen: Context) -> bo
     sketch has none either, but begins a new epoch."""
     if has_log(element):
         return False
-    claims = lifetime_elements(record.elements)
+    claims = expiry_elements(record.elements)
     if any(isinstance(one.value, Expiry) and one.value.since == element.time for one in claims):
         return False
     return PARTIAL in seen.marks or any(mark.name == HYPERLOGLOG and mark.actor == element.actor for mark in seen.marks)
@@ -361,9 +367,9 @@ def outgrows_log(record: Record, seen: Context) -> bool:
     marks = sorted([mark for mark in seen.marks if mark.name == HYPERLOGLOG], key=_time)
     read = {(mark.name, mark.actor, mark.run): mark for mark in marks}  # The latest entry of a shard wins.
     logged = list(filter(has_log, elements_of(record.elements, HYPERLOGLOG)))
-    resets = counting_marks(record.elements, 0) if logged else {}
+    resets = effective_resets(record.elements, 0) if logged else {}
     for element in logged:
-        sketch, mark, reset = sketch_in(element), read.get(run_of(element)), resets.get(run_of(element))
+        sketch, mark, reset = sketch_in(element), read.get(shard_of(element)), resets.get(shard_of(element))
         if mark is None:
             if reset is None and 0 < sketch.absorbed <= end_of_block(seen.clock.get(element.actor, 0)) < sketch.run:
                 return True  # This sketch began after the read, and has absorbed a sketch that was read.
@@ -373,7 +379,7 @@ def outgrows_log(record: Record, seen: Context) -> bool:
 
 
 def _name_of(mark: Mark, reset: bool) -> bytes:
-    return MARK + _MARK_NAME.pack(mark.actor, mark.run, xxh3_64_intdigest(mark.name), reset)
+    return OBSERVED_RESET + _MARK_NAME.pack(mark.actor, mark.run, xxh3_64_intdigest(mark.name), reset)
 
 
 def _keep(kept: dict[bytes, Element], element: Element, mark: Mark, values: Elements, writer: Actor) -> None:
@@ -387,7 +393,7 @@ def _keep(kept: dict[bytes, Element], element: Element, mark: Mark, values: Elem
 def _last_time(mark: Mark, values: Elements) -> int:
     """The HLC time of the last increment in the shard that `mark` refers to, or -1 if it is not among `values`."""
     for element in elements_of(values, mark.name):
-        if is_run(element) and run_of(element) == (mark.name, mark.actor, mark.run):
+        if is_shard(element) and shard_of(element) == (mark.name, mark.actor, mark.run):
             return element.time
     return -1
 

@@ -39,7 +39,6 @@ from quorate.node.crdt.changes import (
     ADOPT,
     ASSIGN,
     CHANGED,
-    CLAIM_SOURCE,
     CLEAR,
     CONTINUED,
     EXCHANGE,
@@ -52,7 +51,8 @@ from quorate.node.crdt.changes import (
     IF_SCORE_WITHIN,
     IF_UNCHANGED,
     KEEP_EXPIRY,
-    NO_MARKS,
+    LOCK_SOURCE,
+    NO_RESETS,
     NOT_CONTINUED,
     PATCH,
     RAISE,
@@ -72,7 +72,7 @@ from quorate.node.crdt.changes import (
 from quorate.node.crdt.events import NOTHING_KEPT, ElementEvent
 from quorate.node.crdt.hyperloglog import REGISTERS
 from quorate.node.crdt.merge import place_of
-from quorate.node.crdt.sums import is_run, marks_for, run_of, without_marked
+from quorate.node.crdt.sums import is_shard, observed_resets_for, shard_of, without_reset_increments
 from quorate.node.expiry.kept_expiry import KeptExpiry, lifetime_to_keep
 from quorate.node.expiry.key_epochs import holds_values, is_replaced_after
 
@@ -148,7 +148,7 @@ class ElementWrite:
         self._resets: list[bytes] = []
         self.changed = False
         """True if there is a new record to store."""
-        self.rehearsed: list[Outcome] | CallerError | None = None
+        self.precomputed: list[Outcome] | CallerError | None = None
         """The result of `apply`, if an incremental write has computed it beforehand (`node.pages.long_writes`)."""
         self._shown: bytes | None = None
         """The type that readers see, or None if it must be computed again."""
@@ -169,19 +169,19 @@ class ElementWrite:
 
     def apply(self, changes: tuple[Change, ...]) -> list[Outcome]:
         """Apply the changes of one request, all or none. Raises `CallerError` or `WrongType`."""
-        event, rehearsed = self.event, self.rehearsed
-        if rehearsed is not None:
-            if isinstance(rehearsed, CallerError):
-                raise rehearsed
-            return rehearsed
-        if CLAIM_SOURCE <= changes[0].action <= RELEASE:
+        event, precomputed = self.event, self.precomputed
+        if precomputed is not None:
+            if isinstance(precomputed, CallerError):
+                raise precomputed
+            return precomputed
+        if LOCK_SOURCE <= changes[0].action <= RELEASE:
             return [1]  # A request for a move lock is queued only to wait for earlier writes.
         if changes[0].action != CLEAR and not (changes[0].action == REMOVE_SEEN and changes[0].name == read.COUNTER):
             self._refuse_other_type(read.COUNTER if changes[0].action == EXCHANGE else changes[0].name[:1])
         if changes[-1].action == KEEP_EXPIRY:
             return self._apply_keeping_lifetime(changes[:-1])
         before = (dict(self._written), self._elements, self._siblings, self.changed, event.cleared, event.may_spare)
-        lifetime = (event.since, event.expiry_ms, event.own, event.sets_lifetime, event.drops_lifetime, event.kept)
+        lifetime = (event.since, event.expiry_ms, event.own, event.sets_expiry, event.drops_lifetime, event.kept)
         self._growth, self._resets = (0, 0), []
         try:
             outcomes = [self._apply(change) for change in changes]
@@ -189,7 +189,7 @@ class ElementWrite:
         except CallerError:
             self._shown = None
             self._written, self._elements, self._siblings, self.changed, event.cleared, event.may_spare = before
-            event.since, event.expiry_ms, event.own, event.sets_lifetime, event.drops_lifetime, event.kept = lifetime
+            event.since, event.expiry_ms, event.own, event.sets_expiry, event.drops_lifetime, event.kept = lifetime
             raise
         event.reset_names.update(self._resets)
         return outcomes
@@ -212,7 +212,7 @@ class ElementWrite:
         if not self._siblings and not self._now():
             return NOTHING_KEPT
         kept = event.kept if event.cleared else lifetime_to_keep(self._record, event.now_ms)
-        if event.sets_lifetime:
+        if event.sets_expiry:
             kept = kept.changed(event.time, event.now_ms, event.expiry_ms)
         return KeptExpiry(kept.origin, kept.changes, event.expiry_ms if event.own else -1, kept.stamp)
 
@@ -287,7 +287,7 @@ class ElementWrite:
 
     def _counted(self, elements: list[Element]) -> Elements:
         """The versions of one element, without the increments that were reset."""
-        return without_marked(tuple(elements), self.event.marks)
+        return without_reset_increments(tuple(elements), self.event.marks)
 
     def _value(self, elements: list[Element]) -> ElementValue:
         """The value that readers see in the versions of one element, or None if there are none."""
@@ -375,7 +375,7 @@ class ElementWrite:
         """Remove the live value of `name`, which a client receives. Expired values stay: no client has received them,
         and the other side of a partition may have extended their TTL."""
         event, elements = self.event, self._at(name)
-        event.seen_marks += marks_for([element for element in elements if element.actor != self._actor])
+        event.new_resets += observed_resets_for([element for element in elements if element.actor != self._actor])
         event.remove_copies(elements)
         if name == read.COUNTER:
             event.remove_strings([one.dot for one in self._siblings])
@@ -386,7 +386,7 @@ class ElementWrite:
         assert isinstance(expiry_ms, int)
         event = self.event
         had_one = event.own or bool(event.expiry_ms)
-        event.expiry_ms, event.own, event.sets_lifetime = max(0, expiry_ms), expiry_ms >= 0, expiry_ms >= 0
+        event.expiry_ms, event.own, event.sets_expiry = max(0, expiry_ms), expiry_ms >= 0, expiry_ms >= 0
         event.drops_lifetime = expiry_ms < 0 and event.merges
         self.changed = True
         return CHANGED if had_one else ADDED
@@ -483,7 +483,7 @@ class ElementWrite:
         counter = self._counter
         if any(element.actor == self._actor and element.counter == counter for element in others):
             counter = self._last_counter = counter + 1  # This event has used its first counter to assign the element.
-        value = Sum(self._counter if own is None else run_of(own)[2], amount) if event.merges else amount
+        value = Sum(self._counter if own is None else shard_of(own)[2], amount) if event.merges else amount
         self._written[name] = [*others, Element(name, self._actor, counter, event.time, value)]
 
     def _own_sum(self, elements: list[Element]) -> Element | None:
@@ -496,7 +496,7 @@ class ElementWrite:
                 continue
             if merges and not (isinstance(value, Sum) and value.run):
                 continue
-            if not (marks and run_of(element) in marks) and not (type(value) is MarkedSum and value.reset):
+            if not (marks and shard_of(element) in marks) and not (type(value) is MarkedSum and value.reset):
                 return element
         return None
 
@@ -587,7 +587,7 @@ class ElementWrite:
     def _since_for(self, value: bytes) -> int:
         """The start of the epoch for a string that replaces what the command read. Text begins a new epoch, because it
         hides increments anyway."""
-        return self.event.time if number_of(value) is None else self.event.since_after_drain()
+        return self.event.time if number_of(value) is None else self.event.since_after_read_and_reset()
 
     def _clear_taken(self) -> None:
         """Remove the string or counter that GETDEL returns."""
@@ -607,13 +607,13 @@ class ElementWrite:
         gone = [element for element in elements if covers(clock, *element.dot) and element.time >= context.since]
         copies = event.remove_copies(gone)
         kept = [element for element in elements if element not in gone and place_of(element) not in copies]
-        marks = marks_for(gone) + self._marks_of_continued(name, kept, context)
+        marks = observed_resets_for(gone) + self._marks_of_continued(name, kept, context)
         if not strings and not gone and not marks:
             self._note_taken(context.ended)
             return 0
         if not event.merges and (gone or marks):
-            raise CallerError(NO_MARKS)
-        event.seen_marks += marks
+            raise CallerError(NO_RESETS)
+        event.new_resets += marks
         event.taken += map(name_of_put, strings)
         for mark in marks:
             run = (name, mark.actor, mark.run)
@@ -639,7 +639,7 @@ class ElementWrite:
 
     def _marks_of_continued(self, name: bytes, elements: list[Element], context: Context) -> list[Mark]:
         """Observed resets for the shards among `elements` that have grown since `context` was read."""
-        runs = [run_of(element) for element in elements if is_run(element)]
+        runs = [shard_of(element) for element in elements if is_shard(element)]
         marks = []
         for mark in context.marks:
             run = (name, mark.actor, mark.run)

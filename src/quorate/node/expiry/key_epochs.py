@@ -30,8 +30,8 @@ from quorate.compat.elements import counts_on_permanent_string, shared_lifetime
 from quorate.dynamo.versions.dotted_version_vectors import live_siblings, own_expiry_ms
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import TOMBSTONE, Element, Elements, Expiry, Record, Sibling
-from quorate.node.crdt.elements import EXPIRY, LATEST, has_names, lifetime_elements, value_elements
-from quorate.node.crdt.marked_sums import without_expired
+from quorate.node.crdt.elements import EXPIRY, LATEST, expiry_elements, has_names, value_elements
+from quorate.node.crdt.shard_resets import without_expired
 
 _since: Final = attrgetter("since")
 
@@ -81,7 +81,7 @@ class KeyEpoch:
 
 def has_generations(elements: Elements) -> bool:
     """False for elements in the old form (`compat.elements`)."""
-    return any(isinstance(element.value, Expiry) for element in lifetime_elements(elements))
+    return any(isinstance(element.value, Expiry) for element in expiry_elements(elements))
 
 
 def boundary_at(time: int) -> Expiry:
@@ -113,9 +113,7 @@ def has_expired(record: Record, now_ms: int) -> bool:
 
 def is_replaced_after(record: Record, time: int) -> bool:
     """True if a delete, a string or a new generation is later than this HLC time, even beside concurrent members."""
-    begins = [
-        element.value.since for element in lifetime_elements(record.elements) if isinstance(element.value, Expiry)
-    ]
+    begins = [element.value.since for element in expiry_elements(record.elements) if isinstance(element.value, Expiry)]
     return any(one > time for one in begins) or any(sibling.time > time for sibling in record.siblings)
 
 
@@ -124,7 +122,7 @@ def key_epoch_of(record: Record, now_ms: int) -> KeyEpoch:
     elements = record.elements
     if not has_names(elements):
         return KeyEpoch(live_siblings(record, now_ms), ())
-    heads = lifetime_elements(elements)
+    heads = expiry_elements(elements)
     for element in heads:
         if isinstance(element.value, Expiry):
             return claimed(live_siblings(record, 0), heads, value_elements(elements), now_ms)

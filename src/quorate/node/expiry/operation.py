@@ -36,8 +36,8 @@ from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt.changes import GET_AND_EXPIRE, IF_KEY_PRESENT, SWAP_EXPIRY, Change
 from quorate.node.crdt.elements import EXPIRY, has_names
 from quorate.node.expiry.forward import ExpiryForward
-from quorate.node.leases.lease_table import LIFETIME
-from quorate.node.leases.leases import OVERTAKEN, Turn
+from quorate.node.leases.lease_table import EXPIRE
+from quorate.node.leases.quorum_lease import OVERTAKEN, QuorumLease
 from quorate.node.store import ExpiryRequest, ExpiryResult
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ class ExpiryOperation:
         self._request = request
         self._ends_ms = node.ports.clock.monotonic_ms() + timeout_ms
         self._on_result = reply
-        self._turn: Turn | None = None
+        self._turn: QuorumLease | None = None
         self._result = ExpiryResult([])
 
     def start(self) -> None:
@@ -71,7 +71,7 @@ class ExpiryOperation:
             node.change_expiry(replace(request, timeout_ms=self._left_ms()), self._reply)
             return
         if node.view.is_near(placement.replicas[0]):
-            self._turn = Turn(node, key, LIFETIME)
+            self._turn = QuorumLease(node, key, EXPIRE)
             self._turn.take(self._left_ms(), lambda: self._read(key))
         else:
             ExpiryForward(node, request, placement.replicas, self._reply).start(self._left_ms())

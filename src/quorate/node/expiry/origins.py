@@ -40,7 +40,7 @@ from quorate.dynamo.versions.record_types import (
     Sibling,
 )
 from quorate.dynamo.versions.version_vectors import descends, end_of_block
-from quorate.node.crdt.elements import EXPIRY, elements_of, latest_time, lifetime_elements
+from quorate.node.crdt.elements import EXPIRY, elements_of, expiry_elements, latest_time
 
 Origin = tuple[int, ...]
 """The actor and the last counter of a put, or 0 and the HLC time at which a generation of elements began."""
@@ -158,7 +158,7 @@ def _has_replaced(record: Record, origin: Origin, other: Record) -> bool:
         return end_of_block(record.clock.get(actor, 0)) >= began
     if any(
         isinstance(element.value, Expiry) and element.value.since == began
-        for element in lifetime_elements(record.elements)
+        for element in expiry_elements(record.elements)
     ):
         return False
     return max([latest_time(record.elements), *[one.time for one in record.siblings]]) > began

@@ -28,7 +28,7 @@ from quorate.dynamo.versions.record_types import (
 )
 from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
 from quorate.dynamo.versions.write_rules import Rules
-from quorate.node.crdt.elements import EXPIRY, LATEST, elements_of, has_names, lifetime_elements, value_elements
+from quorate.node.crdt.elements import EXPIRY, LATEST, elements_of, expiry_elements, has_names, value_elements
 from quorate.node.crdt.merge import place_of
 from quorate.node.crdt.sums import totals_in
 from quorate.node.expiry.key_epochs import boundary_at, is_boundary, key_epoch_of
@@ -118,7 +118,7 @@ def _generations_kept(record: Record, expired: list[Element], now_ms: int, rules
     times = sorted([element.time for element in expired])
     after = {
         bisect_left(times, element.time): element
-        for element in lifetime_elements(record.elements)
+        for element in expiry_elements(record.elements)
         if is_boundary(element)
     }
     boundaries = [after[count] for count in sorted(after) if count]

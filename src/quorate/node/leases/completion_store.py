@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from quorate.base.limits import RECEIPT_SPANS_MAX
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, Witness
-from quorate.node.leases.takes import RECEIPTS_KEPT_MS, Receipt
+from quorate.node.leases.takes import COMPLETIONS_KEPT_MS, Receipt
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.documents import load_whole, opened, sealed
 
@@ -35,7 +35,7 @@ class _Row(NamedTuple):
     size: int
 
 
-class ReceiptStore:
+class CompletionStore:
     """Empty unless a node has failed, or the members have changed, in the last minutes."""
 
     def __init__(self, ports: Ports, commits: CommitQueue) -> None:
@@ -110,10 +110,10 @@ class ReceiptStore:
         self._size += size
         if not self._sweeps:
             self._sweeps = True
-            self._ports.scheduler.call_later(RECEIPTS_KEPT_MS, self._sweep)
+            self._ports.scheduler.call_later(COMPLETIONS_KEPT_MS, self._sweep)
 
     def _sweep(self) -> None:
-        before_ms = self._ports.clock.monotonic_ms() - RECEIPTS_KEPT_MS
+        before_ms = self._ports.clock.monotonic_ms() - COMPLETIONS_KEPT_MS
         for _ in range(_SWEPT_MAX):
             if not self._rows or self._rows[0].since_ms > before_ms:
                 break

@@ -11,8 +11,8 @@ from quorate.dynamo.ring.buckets import majority
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, answers_until
 from quorate.node.context import NodeContext
-from quorate.node.leases.leases import are_majorities
 from quorate.node.leases.messages import ReceiptsAsk, ReceiptsReply, ReceiptsWrite
+from quorate.node.leases.quorum_lease import are_majorities
 from quorate.node.leases.takes import Receipt
 from quorate.node.messages import Message
 

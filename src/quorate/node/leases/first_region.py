@@ -31,7 +31,14 @@ from quorate.net.messages import Status
 from quorate.net.waits import Wait, answer, pause, run
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.leases.lease_table import HOLD_MS, TAKE, may_drain
-from quorate.node.leases.leases import ASK_AGAIN_MS, OVERTAKEN, Turn, are_majorities, no_majority_to_take, turn_sides
+from quorate.node.leases.quorum_lease import (
+    ASK_AGAIN_MS,
+    OVERTAKEN,
+    QuorumLease,
+    are_majorities,
+    no_majority_to_take,
+    turn_sides,
+)
 from quorate.node.leases.takes import Receipt
 from quorate.node.regions.messages import FarWrite
 from quorate.storage.commit_queue import no_waiter
@@ -47,7 +54,7 @@ RETRY_MS: Final = 20
 _BUSY: Final = Failure("overloaded", "too many commands are waiting to take from this key", [], 100)
 
 
-def taken(turn: Turn, timeout_ms: int) -> Wait[None]:
+def taken(turn: QuorumLease, timeout_ms: int) -> Wait[None]:
     """Wait until `turn` is held, or cannot be."""
     return Wait[None](lambda resume: turn.take(timeout_ms, partial(resume, None)))
 
@@ -63,7 +70,7 @@ class FirstRegionTurn:
     def __init__(self, node: Router, key: bytes, hold_ms: int = HOLD_MS) -> None:
         self._node = node
         self._key = key
-        self._turn = Turn(node, key, TAKE, hold_ms)
+        self._turn = QuorumLease(node, key, TAKE, hold_ms)
         self._ends_ms = 0.0
         self.receipts: list[Receipt] = []
         """Of the writes in this turn. The first region gets them before it ends."""

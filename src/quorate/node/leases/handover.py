@@ -14,9 +14,9 @@ from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.crdt.writes import ElementWrite
 from quorate.node.leases.completions import Sides
 from quorate.node.leases.lease_table import is_of_move, takes_data
-from quorate.node.leases.leases import OVERTAKEN, Turn, take_sides, turn_sides
 from quorate.node.leases.origin_nodes import Notices
-from quorate.node.leases.taken_spans import Takings, receipt_of
+from quorate.node.leases.quorum_lease import OVERTAKEN, QuorumLease, take_sides, turn_sides
+from quorate.node.leases.taken_versions import Takings, receipt_of
 from quorate.node.leases.takes import Receipt, Take
 from quorate.node.pages.incremental_write import IncrementalWrite
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 class Handover:
     """Of one write, at its coordinator."""
 
-    def __init__(self, node: Router, key: bytes, turn: Turn | None) -> None:
+    def __init__(self, node: Router, key: bytes, turn: QuorumLease | None) -> None:
         """`turn` is None if the write has only the steps of moves, whose claims hold their turns."""
         self._node = node
         self._key = key
@@ -54,7 +54,7 @@ class Handover:
         """Call it before the requests are applied."""
         self._has_left_out = self.notices.are_for_others(requests)
         if any(one.request.origin_node is not None or any(self._needs(one)) for one in requests):
-            self._takings = Takings(write.event, record, rehearsal.spans if rehearsal and write.rehearsed else None)
+            self._takings = Takings(write.event, record, rehearsal.spans if rehearsal and write.precomputed else None)
 
     def allows(self, requests: Sequence[WaitingRequest]) -> bool:
         """As `Notices.allow`."""

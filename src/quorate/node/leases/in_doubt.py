@@ -17,9 +17,9 @@ from quorate.dynamo.quorum.requests import OriginNode, PutRequest, PutResult
 from quorate.dynamo.ring.transition import StagedRing
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.net.waits import Wait, pause
-from quorate.node.crdt.changes import CLAIM_SOURCE, EXCHANGE, RELEASE, Change, Outcome
+from quorate.node.crdt.changes import EXCHANGE, LOCK_SOURCE, RELEASE, Change, Outcome
 from quorate.node.leases.completions import Forgotten, Sides
-from quorate.node.leases.leases import take_sides
+from quorate.node.leases.quorum_lease import take_sides
 from quorate.node.leases.takes import Receipt, Take, is_known, removal_of, rivals_of, share_of
 from quorate.node.store import TAKEN_BY_ANOTHER
 
@@ -87,7 +87,7 @@ class Doubt:
             attempt += 1
             token = ports.rng.below(2**53)
             try:
-                claim = await self._write((Change(CLAIM_SOURCE, b"", token),))
+                claim = await self._write((Change(LOCK_SOURCE, b"", token),))
                 result = await self._share(attempt) if isinstance(claim, PutResult) else None
             except (_Undecidable, Forgotten):
                 await self._release(token)

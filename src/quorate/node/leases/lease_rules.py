@@ -18,11 +18,11 @@ from quorate.base.failure import Failure
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.view import Placement
 from quorate.node.context import NodeContext
-from quorate.node.crdt.changes import CLAIM_SOURCE, CLEAR, EXCHANGE, IF_UNCHANGED, PATCH, Change
+from quorate.node.crdt.changes import CLEAR, EXCHANGE, IF_UNCHANGED, LOCK_SOURCE, PATCH, Change
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.crdt.key_queues import WaitingRequest
-from quorate.node.leases.lease_table import may_drain, takes_data, takes_turn
-from quorate.node.leases.leases import OVERTAKEN, Turn, no_majority_to_take
+from quorate.node.leases.lease_table import may_drain, needs_lease, takes_data
+from quorate.node.leases.quorum_lease import OVERTAKEN, QuorumLease, no_majority_to_take
 
 _NO_MAJORITY: Final = "an edit of a string in an lww bucket needs a majority of its replicas, and nothing was written"
 
@@ -32,7 +32,7 @@ Refusal = tuple[list[WaitingRequest], Failure]
 
 def refusal_of_turn(node: NodeContext, requests: list[WaitingRequest], failure: Failure) -> Refusal | None:
     """A majority can be reached, but has not granted the turn."""
-    refused = [one for one in requests if takes_turn(one.request.changes)]
+    refused = [one for one in requests if needs_lease(one.request.changes)]
     return (refused, node.load.put_failed(failure)) if refused else None
 
 
@@ -69,12 +69,12 @@ def barred_drains(placement: Placement, requests: list[WaitingRequest], lacks_ma
     return barred
 
 
-def end_turn(turn: Turn, requests: list[WaitingRequest], timeout_ms: int, done: Callable[[], None]) -> None:
+def end_turn(turn: QuorumLease, requests: list[WaitingRequest], timeout_ms: int, done: Callable[[], None]) -> None:
     """The write is stored. If its turn has not lasted, the requests that needed it get an unknown outcome."""
 
     def on_ended(lasted: bool) -> None:
         for one in requests:
-            if not lasted and takes_turn(one.request.changes):
+            if not lasted and needs_lease(one.request.changes):
                 one.outcome = OVERTAKEN
         done()
 
@@ -88,4 +88,4 @@ def _edits_string(first: Change) -> bool:
 def _needs_majority(request: PutRequest) -> bool:
     """True if it takes data, or puts back a member unless that is there: a stale record would still show it."""
     changes = request.changes
-    return takes_data(changes) or changes[0].action == CLAIM_SOURCE or (request.is_local and takes_turn(changes))
+    return takes_data(changes) or changes[0].action == LOCK_SOURCE or (request.is_local and needs_lease(changes))

@@ -2,8 +2,8 @@
 
 Nodes choose a key's coordinator by their own view of the replicas, so there are two whenever a replica leaves, returns
 or seems slow. A command that builds on the old value therefore takes a turn from a majority of the replicas before it
-reads, and ends it when a majority has its write (`node.leases.leases`). Two majorities overlap, so the next holder
-reads that write.
+reads, and ends it when a majority has its write (`node.leases.quorum_lease`). Two majorities overlap, so the next
+holder reads that write.
 
 A grant expires, because its holder may have died. The holder may also be paused, and write later. Two rules cover that:
 
@@ -30,20 +30,20 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.node.crdt.changes import CLAIM_SOURCE, EXCHANGE, PATCH, REMOVE, REMOVE_SEEN, Change, adopts, keeps_expiry
-from quorate.node.crdt.conditional_writes import is_conditional
+from quorate.node.crdt.changes import EXCHANGE, LOCK_SOURCE, PATCH, REMOVE, REMOVE_SEEN, Change, adopts, keeps_expiry
 from quorate.node.crdt.elements import EXPIRY, SORTED_SET
-from quorate.node.leases.takes import RECEIPTS_KEPT_MS
+from quorate.node.leases.conditional_writes import is_conditional
+from quorate.node.leases.takes import COMPLETIONS_KEPT_MS
 
 WRITE: Final = 0
-"""For a command that `takes_turn`."""
+"""For a command that `needs_lease`."""
 MOVE: Final = 1
 """For a claim of RENAME, SMOVE or a …STORE (`node.leases.move_locks`)."""
-LIFETIME: Final = 2
+EXPIRE: Final = 2
 """For a change of a string's lifetime. It merges with all other writes, but a move would miss it."""
 TAKE: Final = 3
 """In the first of several regions, for a command of any region that takes data."""
-_RIVALS: Final = ((WRITE, MOVE), (WRITE, MOVE, LIFETIME), (MOVE,), (TAKE,))
+_RIVALS: Final = ((WRITE, MOVE), (WRITE, MOVE, EXPIRE), (MOVE,), (TAKE,))
 
 HOLD_MS: Final = 200
 """The shortest time for which a grant keeps others out."""
@@ -54,10 +54,10 @@ FIRST_REGION_ROUND_TRIPS: Final = 8
 KEPT_MS: Final = 60_000
 """How long a grant lasts that nothing takes over."""
 GRANTS_MAX: Final = 100_000
-CLAIM_LAPSED: Final = "another command has taken the key's turn, and nothing was written; repeat the command"
+LOCK_LAPSED: Final = "another command has taken the key's turn, and nothing was written; repeat the command"
 
 
-def takes_turn(changes: tuple[Change, ...]) -> bool:
+def needs_lease(changes: tuple[Change, ...]) -> bool:
     """True if these changes edit the old value, take it or a part of it, have a condition, or set its lifetime."""
     first = changes[0]
     if first.action in (PATCH, EXCHANGE, REMOVE) or keeps_expiry(changes):
@@ -80,7 +80,7 @@ def may_drain(changes: tuple[Change, ...]) -> bool:
 
 def is_of_move(changes: tuple[Change, ...]) -> bool:
     """True if these changes begin or complete a move at its source. The move's claim holds their turn."""
-    return changes[0].action in (CLAIM_SOURCE, REMOVE_SEEN) or (adopts(changes) and not changes[1].name)
+    return changes[0].action in (LOCK_SOURCE, REMOVE_SEEN) or (adopts(changes) and not changes[1].name)
 
 
 class Grant:
@@ -157,10 +157,10 @@ class LeaseTable:
 
     def doubt_all(self, since_ms: float) -> None:
         """This replica does not know how the turns before `since_ms` have ended."""
-        self._all_in_doubt_ms = max(self._all_in_doubt_ms, since_ms + RECEIPTS_KEPT_MS)
+        self._all_in_doubt_ms = max(self._all_in_doubt_ms, since_ms + COMPLETIONS_KEPT_MS)
 
     def _doubt(self, grant: Grant, now_ms: float) -> None:
-        until_ms = grant.ends_ms + RECEIPTS_KEPT_MS
+        until_ms = grant.ends_ms + COMPLETIONS_KEPT_MS
         self._in_doubt[grant.key] = max(until_ms, self._in_doubt.pop(grant.key, until_ms))
         oldest = next(iter(self._in_doubt))
         if self._in_doubt[oldest] <= now_ms or len(self._in_doubt) > GRANTS_MAX:

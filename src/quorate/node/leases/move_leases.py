@@ -10,7 +10,7 @@ from quorate.net.waits import Wait
 from quorate.node.context import NodeContext
 from quorate.node.leases.first_region import FirstRegionTurn, taken
 from quorate.node.leases.lease_table import MOVE
-from quorate.node.leases.leases import Turn, no_majority_to_take
+from quorate.node.leases.quorum_lease import QuorumLease, no_majority_to_take
 
 
 class MoveTurns:
@@ -20,7 +20,7 @@ class MoveTurns:
         self._node = node
         self._key = key
         self._hold_ms = hold_ms
-        self.own = Turn(node, key, MOVE, hold_ms)
+        self.own = QuorumLease(node, key, MOVE, hold_ms)
         self._first: FirstRegionTurn | None = None
         self._is_released = False
 

@@ -40,18 +40,18 @@ from quorate.net.messages import NO_PREVIOUS
 from quorate.net.waits import run
 from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import (
-    CLAIM_SOURCE,
-    CLAIM_TARGET,
     EXCHANGE,
     IF_ABSENT,
+    LOCK_SOURCE,
+    LOCK_TARGET,
     PATCH,
     RELEASE,
     REMOVE,
     keeps_expiry,
 )
 from quorate.node.crdt.elements import EXPIRY
-from quorate.node.crdt.sums import require_room_for_marks
-from quorate.node.leases.lease_table import CLAIM_LAPSED, FIRST_REGION_ROUND_TRIPS, may_drain, takes_data
+from quorate.node.crdt.sums import require_room_for_resets
+from quorate.node.leases.lease_table import FIRST_REGION_ROUND_TRIPS, LOCK_LAPSED, may_drain, takes_data
 from quorate.node.leases.move_leases import MoveTurns
 from quorate.node.pages.layout import ELEMENT_BYTES, is_paged, paged_in
 from quorate.node.pages.mark_trees import require_room_for_trees, trees_in
@@ -68,17 +68,17 @@ CLAIMS_MAX: Final = 10_000
 ASK_AGAIN_MS: Final = 5
 
 _BUSY: Final = Failure("overloaded", "other clients are moving this key, or too many keys", [], 10)
-_LAPSED: Final = Failure("caller", CLAIM_LAPSED)
+_LAPSED: Final = Failure("caller", LOCK_LAPSED)
 _WAIT: Final = PutResult(EMPTY_CONTEXT, 0, (None,), done=False)
 _YES: Final = PutResult(EMPTY_CONTEXT, 0, (1,))
 _NO: Final = PutResult(EMPTY_CONTEXT, 0, (0,))
 
 
-def is_claim(request: object) -> bool:
+def is_lock_request(request: object) -> bool:
     """True for a claim or a release."""
     if not isinstance(request, PutRequest) or not request.changes:
         return False
-    return CLAIM_SOURCE <= request.changes[0].action <= RELEASE
+    return LOCK_SOURCE <= request.changes[0].action <= RELEASE
 
 
 def needs_one_coordinator(request: PutRequest) -> bool:
@@ -92,13 +92,15 @@ def needs_one_coordinator(request: PutRequest) -> bool:
         return False
     is_pop = changes[0].action == REMOVE and changes[0].value == b""
     is_guard = changes[0].action == REMOVE and changes[0].conditions == IF_ABSENT
-    return is_pop or is_guard or request.claim != 0 or keeps_expiry(changes) or is_claim(request)
+    return is_pop or is_guard or request.claim != 0 or keeps_expiry(changes) or is_lock_request(request)
 
 
 def first_region_ms(node: NodeContext, request: PutRequest, placement: Placement) -> int:
     """How much longer `request` may take because it may need a turn in the first region."""
     changes = request.changes
-    if not (placement.first_sides and changes and (takes_data(changes) or may_drain(changes) or is_claim(request))):
+    if not (
+        placement.first_sides and changes and (takes_data(changes) or may_drain(changes) or is_lock_request(request))
+    ):
         return 0
     return int(FIRST_REGION_ROUND_TRIPS * node.peers.patience_ms(placement.all_replicas))
 
@@ -106,7 +108,7 @@ def first_region_ms(node: NodeContext, request: PutRequest, placement: Placement
 def may_wait(request: PutRequest) -> bool:
     """True if a claim can make `request`, which has changes, wait."""
     first = request.changes[0]
-    waits = first.action in (CLAIM_SOURCE, CLAIM_TARGET, EXCHANGE, REMOVE, PATCH) or first.name == EXPIRY
+    waits = first.action in (LOCK_SOURCE, LOCK_TARGET, EXCHANGE, REMOVE, PATCH) or first.name == EXPIRY
     return waits and request.step is None
 
 
@@ -187,7 +189,7 @@ class Claims:
     def intercepts(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> bool:
         """True if `request`, which has changes, is answered here."""
         change, claim = request.changes[0], self._claims.get(key)
-        is_held = claim is not None and is_claim(request) and claim.token == change.value
+        is_held = claim is not None and is_lock_request(request) and claim.token == change.value
         if change.action == RELEASE:
             if is_held:
                 run(self._claims.pop(key).turns.end(timeout_ms), lambda lasted: reply(_YES if lasted else _NO))
@@ -202,7 +204,7 @@ class Claims:
                 reply(_WAIT)
                 return True
             self._drop(key)
-        if not is_claim(request):
+        if not is_lock_request(request):
             return False
         self._grant(key, request, w, timeout_ms, reply)
         return True
@@ -227,13 +229,13 @@ class Claims:
         if len(self._claims) >= CLAIMS_MAX:
             reply(_BUSY)
             return
-        if change.action == CLAIM_SOURCE and (refusal := self._cannot_be_removed(key)):
+        if change.action == LOCK_SOURCE and (refusal := self._cannot_be_removed(key)):
             reply(refusal)
             return
         self._drop(key)  # An earlier attempt of the same move.
         far_ms = int(node.peers.patience_ms(node.view.placement_of(key).all_replicas))  # For `moved_copies`.
         turns = MoveTurns(node, key, TURN_MS + far_ms)
-        claim = _Claim(change.value, change.action == CLAIM_SOURCE, now_ms, turns)
+        claim = _Claim(change.value, change.action == LOCK_SOURCE, now_ms, turns)
         self._claims[key] = claim
         behind = PutRequest(request.bucket, request.key, changes=(change,))
 
@@ -287,7 +289,7 @@ class Claims:
                 require_room_for_trees(held, held + len(as_marks))
                 for top in [top for top in trees_of(record) if top not in as_marks]:
                     paged = paged_in(top)
-                    require_room_for_marks(foreign_sums(top, actor), paged.size_bytes // paged.count - ELEMENT_BYTES)
+                    require_room_for_resets(foreign_sums(top, actor), paged.size_bytes // paged.count - ELEMENT_BYTES)
         except CallerError as error:
             return Failure("caller", str(error))
         except StorageError:
@@ -296,7 +298,7 @@ class Claims:
 
 
 def _conflicts(request: PutRequest, claim: _Claim) -> bool:
-    return is_claim(request) or (claim.is_source and may_wait(request) and not _is_repeat(request))
+    return is_lock_request(request) or (claim.is_source and may_wait(request) and not _is_repeat(request))
 
 
 def _is_repeat(request: PutRequest) -> bool:

@@ -30,8 +30,8 @@ from quorate.node.crdt.elements import score_in
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.leases.in_doubt import Doubt, HasLeft, Notice
 from quorate.node.leases.lease_table import takes_data
-from quorate.node.leases.leases import take_sides
 from quorate.node.leases.messages import TakeNotice, TakeNoticeReply
+from quorate.node.leases.quorum_lease import take_sides
 from quorate.node.leases.takes import Take
 from quorate.node.store import KEEPS_CHANGING
 

@@ -76,7 +76,7 @@ class PutBacks:
         return False
 
     def _may_go_on(self, began_ms: float) -> bool:
-        most_ms = limits.PUT_BACK_MS_MAX if self._in_flight > limits.ABANDONED_POPS_MAX else limits.ABANDONED_POP_MS_MAX
+        most_ms = limits.REQUEUE_MS_MAX if self._in_flight > limits.ABANDONED_POPS_MAX else limits.ABANDONED_POP_MS_MAX
         return self._node.ports.clock.monotonic_ms() - began_ms < most_ms
 
     def _record(self, request: PutRequest) -> bytes:

@@ -34,7 +34,7 @@ from quorate.node.crdt import seen
 from quorate.node.crdt.changes import EXCHANGE, REMOVE_SEEN, Change, Outcome
 from quorate.node.crdt.elements import COUNTER
 
-RECEIPTS_KEPT_MS: Final = TAKE_IN_DOUBT_MS_MAX + 60_000
+COMPLETIONS_KEPT_MS: Final = TAKE_IN_DOUBT_MS_MAX + 60_000
 """For so long after a turn in doubt, later holders leave receipts. Replicas keep each for as long."""
 SPANS_MAX: Final = 4 * CHANGES_MAX
 

@@ -21,7 +21,7 @@ from quorate.dynamo.versions.record import encode_record
 from quorate.dynamo.versions.record_types import CONTEXT_MARKS_MAX, Context, Record
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.node.crdt.merge import before_each
-from quorate.node.crdt.sums import marks_for
+from quorate.node.crdt.sums import observed_resets_for
 from quorate.node.pages import mark_trees, tree
 from quorate.node.pages.layout import can_be_paged, elements_in, paged_in, with_order
 from quorate.node.pages.page_set import PageSet, Rows
@@ -87,7 +87,7 @@ def telling(pages: PageSet, contest: Contest) -> Divided[Told]:
             elif len(marks) >= wanted:
                 break
             elif _may_have_sums(rows):
-                marks += marks_for([element for row in rows for element in elements_in(row)])
+                marks += observed_resets_for([element for row in rows for element in elements_in(row)])
             leaves, size_bytes = leaves + 1, size_bytes + sum([len(row[0]) + len(row[1]) for row in rows])
             if leaves >= paged_in(top).fanout or size_bytes > _BYTES_PER_STEP:
                 leaves = size_bytes = 0

@@ -32,7 +32,7 @@ from quorate.dynamo.versions.record_types import (
     UnpagedValue,
 )
 from quorate.node.crdt.elements import COUNTER, EXPIRY, HYPERLOGLOG, SORTED_SET, amount_in, score_of, value_of
-from quorate.node.crdt.marked_sums import oldest_time
+from quorate.node.crdt.shard_resets import oldest_time
 from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.pages import tree
 from quorate.node.pages.page_set import ID_BYTES, PageSet, Row

@@ -32,9 +32,9 @@ from quorate.node.crdt.changes import (
     continued_time,
 )
 from quorate.node.crdt.elements import EXPIRY, SORTED_SET
-from quorate.node.crdt.sums import mark_elements
+from quorate.node.crdt.sums import reset_elements
 from quorate.node.expiry.key_epochs import is_replaced_after
-from quorate.node.leases.taken_spans import hands_out, spans_removed
+from quorate.node.leases.taken_versions import hands_out, versions_removed
 from quorate.node.pages import layout
 from quorate.node.pages.incremental_write import IncrementalWrite
 from quorate.node.pages.long_edits import LongEdit, scattered_per_step
@@ -109,7 +109,7 @@ def adapts(pages: PageSet, rehearsal: IncrementalWrite, record: Record | None, r
 
 
 def _next_places(chunks: Iterator[list[int]], record: Record | None) -> list[int]:
-    marks = 0 if record is None else len(mark_elements(record.elements))
+    marks = 0 if record is None else len(reset_elements(record.elements))
     return [place for chunk in islice(chunks, 1 + marks // _MARKS_PER_CHUNK) for place in chunk]
 
 
@@ -126,7 +126,7 @@ def _written(
     outcomes = write.elements.apply(changes)
     result = write.result() if write.elements.changed else None
     if not rules.linear and hands_out(rehearsal.changes):
-        rehearsal.spans += spans_removed(write.elements.event, changes, outcomes)
+        rehearsal.spans += versions_removed(write.elements.event, changes, outcomes)
     return outcomes, result
 
 

@@ -4,7 +4,7 @@ A reset or a new lifetime has seen exactly the sums in the collection's tree. So
 marks, which costs the same for any size. A write that removes single members adds their sums to a tree of its actor.
 
 Only merges read these trees. If one copy lacks a tree, its sums that the other copy has not seen get their marks from
-it (`node.crdt.marked_sums`). So in every record, all sums have the marks of all its trees.
+it (`node.crdt.shard_resets`). So in every record, all sums have the marks of all its trees.
 
 A tree of checkpoints merges like any element, and the next one of its generation replaces it. A tree of resets must not
 be lost to a put that covers its dot without holding it, and no context can carry it. So it survives every merge, unless
@@ -42,10 +42,10 @@ from quorate.dynamo.versions.record_types import (
     VersionVector,
 )
 from quorate.dynamo.versions.version_vectors import covers, end_of_block
-from quorate.node.crdt.elements import MARK, elements_of
-from quorate.node.crdt.marked_sums import as_marked, with_mark
+from quorate.node.crdt.elements import OBSERVED_RESET, elements_of
 from quorate.node.crdt.merge import place_of
-from quorate.node.crdt.sums import DELIVERY_MS, MARKS_KEPT_MS, REPAIR_MS, mark_elements, marks_in, run_of
+from quorate.node.crdt.shard_resets import as_resettable, with_observed_reset
+from quorate.node.crdt.sums import DELIVERY_MS, REPAIR_MS, RESETS_KEPT_MS, observed_resets_in, reset_elements, shard_of
 from quorate.node.pages import layout
 from quorate.node.pages.layout import Named, paged_in
 from quorate.node.pages.long_edits import LongEdit
@@ -60,7 +60,7 @@ LARGE_TREES_KEPT_MS: Final = 3_600_000
 _CATCH_UP_MS: Final = 600_000
 """The time that a replica gets after its return, before a key with many trees drops those that it may have missed."""
 
-_PREFIX: Final = MARK + b"\xff" * 8
+_PREFIX: Final = OBSERVED_RESET + b"\xff" * 8
 """Sorts after the names of all other marks. The type, the purpose and the counter of the first event follow."""
 _CHECKPOINTS: Final = b"c"
 _RESETS: Final = b"r"
@@ -79,7 +79,7 @@ def marks_max(fanout: int) -> int:
 
 def trees_in(elements: Elements) -> Elements:
     """The elements that stand for trees of marks."""
-    marks = mark_elements(elements)
+    marks = reset_elements(elements)
     end = len(marks)
     while end and type(marks[end - 1].value) is MarkTree:
         end -= 1
@@ -100,7 +100,7 @@ def is_kept_as_marks(top: Element, count: int, held: Elements, elements: Element
     `elements`: those of the record.
     """
     few = marks_max(paged_in(top).fanout)
-    return count > few and (len(held) < MANY_TREES or count + len(marks_in(elements)) > 4 * few)
+    return count > few and (len(held) < MANY_TREES or count + len(observed_resets_in(elements)) > 4 * few)
 
 
 def require_room_for_trees(before: int, after: int) -> None:
@@ -155,8 +155,8 @@ def with_removals(pages: PageSet, held: Elements, marks: list[Mark], dot: Dot, t
     for mark in marks:
         element = Element(mark.name, mark.actor, mark.counter, mark.time, Sum(mark.run, mark.amount))
         elements = after.get(mark.name, ())
-        if all(run_of(one) != run_of(element) or one.counter < element.counter for one in elements):
-            after[mark.name] = _ordered([*[one for one in elements if run_of(one) != run_of(element)], element])
+        if all(shard_of(one) != shard_of(element) or one.counter < element.counter for one in elements):
+            after[mark.name] = _ordered([*[one for one in elements if shard_of(one) != shard_of(element)], element])
         seen[mark.actor] = max(mark.counter, seen.get(mark.actor, 0))
     # The edits of the order by score are never made.
     top = LongEdit(pages, None, fanout).postponing(lambda: layout.changed(pages, top, before, after, fanout))
@@ -177,7 +177,7 @@ def without_old(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[E
     for element in sorted(held, key=lambda element: element.time):
         age_ms = now_ms - (element.time >> LOGICAL_BITS)
         if not (
-            (age_ms > MARKS_KEPT_MS and in_touch_ms >= REPAIR_MS)
+            (age_ms > RESETS_KEPT_MS and in_touch_ms >= REPAIR_MS)
             or (min(age_ms, in_touch_ms) > LARGE_TREES_KEPT_MS and size_bytes > ELEMENTS_BYTES_MAX)
             or (age_ms > DELIVERY_MS and in_touch_ms >= min(age_ms, _CATCH_UP_MS) and count > MANY_TREES // 2)
         ):
@@ -213,7 +213,7 @@ def synced_trees(left: Record, right: Record, elements: Elements) -> Elements:
     mine, theirs = trees_in(left.elements), trees_in(right.elements)
     if mine == theirs:
         return mine
-    floor = max([mark.counter for mark in marks_in(elements) if mark.actor == ACTOR_MAX], default=0)
+    floor = max([mark.counter for mark in observed_resets_in(elements) if mark.actor == ACTOR_MAX], default=0)
     standing: dict[tuple[bytes, Actor, int], Element] = {}
     for own, others, clock in ((mine, theirs, right.clock), (theirs, mine, left.clock)):
         for element in own:
@@ -235,7 +235,7 @@ def marked(pages: PageSet, members: Named, trees: Elements, known: VersionVector
             elements = result.get(name, members[name])
             for one in earlier:
                 if covers(seen, *one.dot):
-                    elements = tuple([with_mark(now, one, tree.reset) for now in elements])
+                    elements = tuple([with_observed_reset(now, one, tree.reset) for now in elements])
             result[name] = elements
     return result
 
@@ -257,7 +257,7 @@ def first_removed(trees: Elements, kind: bytes) -> bytes:
 
 def has_ended(mark: Mark, values: Elements) -> bool:
     """True if the run of `mark` is not among `values`."""
-    runs = [run_of(element) for element in elements_of(values, mark.name) if as_marked(element.value) is not None]
+    runs = [shard_of(element) for element in elements_of(values, mark.name) if as_resettable(element.value) is not None]
     return (mark.name, mark.actor, mark.run) not in runs
 
 
@@ -265,7 +265,7 @@ def _continues(elements: Elements, seen: VersionVector, known: VersionVector) ->
     """True if an element that `known` lacks is a sum whose run began within `seen`."""
     for element in elements:
         if element.actor in seen and known.get(element.actor, 0) < element.counter:
-            value = as_marked(element.value)
+            value = as_resettable(element.value)
             if value is not None and value.run <= end_of_block(seen[element.actor]):
                 return True
     return False

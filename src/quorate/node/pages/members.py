@@ -15,8 +15,8 @@ from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_BYTES_MAX, E
 from quorate.dynamo.quorum.requests import Collection
 from quorate.dynamo.versions.record_types import Element, Elements, Paged
 from quorate.node.crdt.elements import LIST, STREAM, elements_of
-from quorate.node.crdt.marked_sums import without_expired
-from quorate.node.crdt.sums import without_marked
+from quorate.node.crdt.shard_resets import without_expired
+from quorate.node.crdt.sums import without_reset_increments
 from quorate.node.pages import layout, tree
 from quorate.node.pages.layout import elements_in, paged_in
 from quorate.node.pages.page_set import PageSet, Row
@@ -120,7 +120,7 @@ class PagedMembers(Members):
                 top = selected(pages, self._top, Selection(self._hidden_before))
             if top is not None and self._marks:
                 before = layout.named(pages, top, sorted({run[0] for run in self._marks}))
-                after = {name: without_marked(elements, self._marks) for name, elements in before.items()}
+                after = {name: without_reset_increments(elements, self._marks) for name, elements in before.items()}
                 top = layout.changed(pages, top, before, after, stored.fanout)
             self._shown = Paged(tree.EMPTY, tree.EMPTY, 0, 0, 0, (), stored.fanout) if top is None else paged_in(top)
         return self._shown
@@ -141,7 +141,7 @@ class PagedMembers(Members):
 
     def _live(self, row: Row | None) -> Elements:
         elements = () if row is None else elements_in(row)
-        return without_marked(without_expired(elements, self._hidden_before), self._marks)
+        return without_reset_increments(without_expired(elements, self._hidden_before), self._marks)
 
     def index(self, name: bytes) -> int:
         return tree.index(self.pages, self.shown.root, name)

@@ -22,7 +22,7 @@ from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS, Rules
 from quorate.node.crdt.changes import ADD, ADOPT, ASSIGN, CLEAR, EXCHANGE, REMOVE, Change
 from quorate.node.crdt.elements import EXPIRY, LATEST, SORTED_SET, elements_of_type, value_elements
 from quorate.node.crdt.events import PILED_UP_MAX, ElementEvent
-from quorate.node.crdt.sums import mark_elements, marks_in, may_drop_marks, require_room_for_marks
+from quorate.node.crdt.sums import may_drop_resets, observed_resets_in, require_room_for_resets, reset_elements
 from quorate.node.crdt.writes import ElementWrite
 from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.pages import adoption, layout, mark_trees, tree
@@ -175,10 +175,10 @@ class PartialRecord:
 
     def _marked_names(self, records: Sequence[Record], actor: Actor, linear: bool) -> set[bytes]:
         """The members that the write needs for the record's marks. Each may lie in a page of its own."""
-        marks = [mark for record in records for mark in marks_in(record.elements)]
+        marks = [mark for record in records for mark in observed_resets_in(record.elements)]
         if marks and len(records) == 1 and not linear:
             written = [element for named in self._named.values() for group in named.values() for element in group]
-            if not may_drop_marks(records[0].elements, written, self._now_ms):
+            if not may_drop_resets(records[0].elements, written, self._now_ms):
                 since = key_epoch_of(records[0], self._now_ms).since
                 marks = [mark for mark in marks if mark.actor == actor or (not mark.reset and mark.time < since)]
         return {mark.name for mark in marks}
@@ -197,7 +197,7 @@ class PartialRecord:
         count = foreign_sums(top, actor) if any(map(_marks_all_sums, changes)) else 0
         if not count or self._is_kept_as_marks(top):
             return {}
-        require_room_for_marks(count)
+        require_room_for_resets(count)
         found = selected(self._pages, top, of_foreign_sums(top, actor))
         return {} if found is None else layout.by_name(layout.elements_since(self._pages, found))
 
@@ -279,8 +279,8 @@ class PartialRecord:
         """Call it before the event's `result`, to which it may add a mark. Raises `CallerError`."""
         if not event.merges:
             return ()
-        event.seen_marks += self._floor
-        if not event.cleared and not (event.sets_lifetime and event.expiry_ms):
+        event.new_resets += self._floor
+        if not event.cleared and not (event.sets_expiry and event.expiry_ms):
             return self._staying_marks
         found = key_epoch_of(built_on, event.now_ms)
         if not event.cleared and not found.lives:
@@ -296,7 +296,7 @@ class PartialRecord:
     ) -> tuple[list[Element], Elements]:
         """The elements that are never paged, and the trees of marks. Marks that crowd the record move into a tree."""
         others = [element for element in excerpt.elements if not can_be_paged(element.name)]
-        marks, dot = mark_elements(excerpt.elements), (event.actor, event.counter)
+        marks, dot = reset_elements(excerpt.elements), (event.actor, event.counter)
         if not marks or len(marks) <= mark_trees.marks_max(self._fanout):
             return others, trees
         new: dict[bytes, dict[Element, Mark]] = {}
@@ -355,7 +355,7 @@ class RecordWrite:
             empty = Record({} if record is None else record.clock, [])
             self._rehearsed = rehearsal.result or record or empty
             self.elements = ElementWrite(empty, actor, time, now_ms, rules)
-            self.elements.rehearsed, self.elements.changed = rehearsal.outcomes, rehearsal.result is not None
+            self.elements.precomputed, self.elements.changed = rehearsal.outcomes, rehearsal.result is not None
         elif record is not None and is_paged(record):
             self._excerpt = excerpt = PartialRecord(pages, [record], changes, actor, now_ms, rules)
             self.elements = ElementWrite(

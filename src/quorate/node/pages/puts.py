@@ -15,7 +15,7 @@ from quorate.dynamo.versions.dotted_version_vectors import context_of, has_ended
 from quorate.dynamo.versions.record_types import Actor, Context, Element, Elements, Mark, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, descends, end_of_block
 from quorate.node.crdt.merge import place_of
-from quorate.node.crdt.sums import CONTEXT_SUMS_MAX, marks_in, may_drop_marks, require_room_for_marks
+from quorate.node.crdt.sums import CONTEXT_SUMS_MAX, may_drop_resets, observed_resets_in, require_room_for_resets
 from quorate.node.pages import layout, mark_trees, tree
 from quorate.node.pages.layout import can_be_paged, elements_in, is_paged, paged_in
 from quorate.node.pages.page_set import PageSet
@@ -86,7 +86,7 @@ def kept_as_marks(record: Record, kept: list[Element], actor: Actor) -> list[Ele
     return [top for top, count in removed if mark_trees.is_kept_as_marks(top, count, held, record.elements)]
 
 
-def marks_after(record: Record, excerpt: Record, trees: list[Element], replaced: VersionVector) -> Elements:
+def resets_after(record: Record, excerpt: Record, trees: list[Element], replaced: VersionVector) -> Elements:
     """The trees of marks after the put that has made `excerpt` of `record`. `trees`: those that become marks.
 
     Raises `CallerError`.
@@ -109,11 +109,11 @@ def removed_sums(
     elements: list[Element] = []
     for top in [top for top in trees_of(record) if top not in beside]:
         if seen is None:
-            require_room_for_marks(foreign_sums(top, actor))
+            require_room_for_resets(foreign_sums(top, actor))
         if any(sums and other != actor and other in replaced for other, _, sums in paged_in(top).writers):
             found = selected(pages, top, of_foreign_sums(top, actor, seen))
             if found is not None:
-                require_room_for_marks(foreign_sums(found, actor))
+                require_room_for_resets(foreign_sums(found, actor))
                 elements += layout.elements_since(pages, found)
     return elements
 
@@ -134,7 +134,9 @@ def for_marks(
     pages: PageSet, record: Record, kept: list[Element], sums: list[Element], more: Sequence[Mark]
 ) -> list[Element]:
     """The members that stay and have marks, if some marks may have to make room for those of `sums` and `more`."""
-    marks = [*more, *marks_in(record.elements)] if kept and may_drop_marks(record.elements, sums, 0) else more
+    marks = (
+        [*more, *observed_resets_in(record.elements)] if kept and may_drop_resets(record.elements, sums, 0) else more
+    )
     found = [layout.named(pages, top, {mark.name for mark in marks if mark.name[:1] == top.name}) for top in kept]
     return [element for named in found for elements in named.values() for element in elements]
 

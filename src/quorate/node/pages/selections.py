@@ -16,7 +16,7 @@ from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.record_types import Actor, Dot, Element, Elements, Sum, VersionVector
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.node.crdt.elements import amount_in
-from quorate.node.crdt.marked_sums import without_expired
+from quorate.node.crdt.shard_resets import without_expired
 from quorate.node.pages import tree
 from quorate.node.pages.layout import Named, elements_in, paged_in
 from quorate.node.pages.long_edits import LongEdit, scattered_per_step

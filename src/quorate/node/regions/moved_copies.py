@@ -28,7 +28,7 @@ from quorate.dynamo.ring.view import Placement
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, answers_until, pause, run, together
 from quorate.node.context import NodeContext
-from quorate.node.leases.leases import are_majorities
+from quorate.node.leases.quorum_lease import are_majorities
 
 _KNOWING: Final = (Status.OK, Status.ABSENT)
 

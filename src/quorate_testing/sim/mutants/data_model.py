@@ -45,7 +45,7 @@ def _of_model(bug: str, *features: str, nodes: int = 0, faults: tuple[str, ...] 
 
 @_of_model("A reset of a counter does not record the increments that it saw.", "counter", "reset", "race", "regions")
 def a_reset_counts_increments_again(patches: Patches) -> None:
-    patches.replace(events, "marks_for", lambda *elements, **options: [])
+    patches.replace(events, "observed_resets_for", lambda *elements, **options: [])
 
 
 @_of_model("A sketch that grows keeps the elements that a delete has seen.", "hyperloglog", "reset", "race", "regions")
@@ -94,7 +94,7 @@ def a_write_after_the_expiry_deletes_the_old_value(patches: Patches) -> None:
     unseen_because="the model lets concurrent writes keep the lifetime that they saw; a scenario covers it",
 )
 def a_drain_hides_concurrent_increments(patches: Patches) -> None:
-    patches.replace(events, "since_after_drain", lambda record, found, time: time)
+    patches.replace(events, "since_after_read_and_reset", lambda record, found, time: time)
 
 
 @_of_model("A condition does not see that its key has expired.", "string", "none", "bucket ttl", "context")
@@ -147,7 +147,7 @@ def appends_do_not_take_turns(patches: Patches) -> None:
     faults=("bridge", "reset", "restart", "partition"),
 )
 def two_coordinators_append_at_once(patches: Patches) -> None:
-    patches.replace(element_operation, "takes_turn", lambda changes: False)
+    patches.replace(element_operation, "needs_lease", lambda changes: False)
 
 
 @mutant(

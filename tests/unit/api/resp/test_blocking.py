@@ -177,7 +177,7 @@ def test_an_element_is_delivered_once_after_a_long_outage(
 
     monkeypatch.setattr(clients.cluster.nodes[1], "put", unreliable)
     worker.send(POPS["blpop"])
-    worker.replies(limits.PUT_BACK_MS_MAX + 2_000)
+    worker.replies(limits.REQUEUE_MS_MAX + 2_000)
     assert neighbour.together(("MULTI",), ("EXISTS", KEY), ("EXEC",))[-1] in ([0], [1]), "the key is not locked"
     delivered = [other.call("LPOP", KEY)]
     monkeypatch.undo()

@@ -58,7 +58,7 @@ def test_a_write_that_arrives_after_its_client_has_left_takes_nothing(pop: tuple
 
 
 def test_an_element_returns_after_its_client_has_got_an_unknown_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "PUT_BACK_MS_MAX", 500)
+    monkeypatch.setattr(limits, "REQUEUE_MS_MAX", 500)
     cluster, worker, outage = begin(ONE_KEY, done=True)
     assert str(worker.reply()).startswith("UNKNOWN")
     outage.end()
@@ -67,7 +67,7 @@ def test_an_element_returns_after_its_client_has_got_an_unknown_outcome(monkeypa
 
 
 def test_a_node_that_gives_up_does_not_repeat_the_element(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "PUT_BACK_MS_MAX", 500)
+    monkeypatch.setattr(limits, "REQUEUE_MS_MAX", 500)
     monkeypatch.setattr(limits, "ABANDONED_POP_MS_MAX", 1_000)
     cluster, worker, outage = begin(ONE_KEY, done=False)
     worker.hang_up()
@@ -108,7 +108,7 @@ def test_a_pop_that_does_not_block_waits_for_its_outcome(pop: str, done: bool) -
 def test_a_pop_whose_client_waits_no_longer_leaves_the_key_as_it_was(
     pop: str, done: bool, end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "PUT_BACK_MS_MAX", 2_000)
+    monkeypatch.setattr(limits, "REQUEUE_MS_MAX", 2_000)
     cluster, worker, outage = begin(tuple(pop.split()), done, PLAIN_POPS[pop], f"EXPIRE {KEY} 1000")
     cluster.world.run(1_000)
     if end == "time limit":
@@ -249,6 +249,6 @@ def test_a_pop_waits_through_a_stall_of_the_other_replicas() -> None:
 
 
 def test_a_pop_does_not_wait_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "PUT_BACK_MS_MAX", 2_000)
+    monkeypatch.setattr(limits, "REQUEUE_MS_MAX", 2_000)
     _, worker, _ = begin(("LPOP", KEY), done=True)
     assert str(worker.reply()).startswith("UNKNOWN")

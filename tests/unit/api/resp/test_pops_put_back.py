@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from quorate.base.limits import PUT_BACK_MS_MAX
+from quorate.base.limits import REQUEUE_MS_MAX
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardPut, ForwardReply, WriteReply
@@ -73,7 +73,7 @@ def test_the_node_keeps_the_element_through_a_long_partition(delay_ms: int) -> N
     cluster.world.run(delay_ms)
     for other in set(cluster.nodes) - {cluster.second}:
         cluster.cut(cluster.second, other)
-    cluster.world.run(PUT_BACK_MS_MAX + 10_000)
+    cluster.world.run(REQUEUE_MS_MAX + 10_000)
     cluster.heal()
     assert size_after(cluster, client, "SCARD @") == 1
 
@@ -99,7 +99,7 @@ def test_a_node_that_may_not_store_the_key_repeats_the_same_versions(add, member
     client = leave_during(cluster, node, take)
     transmit = cluster.transmit
     cluster.transmit = lambda *sent: None if node in sent[:2] and isinstance(sent[2], lost) else transmit(*sent)
-    cluster.world.run(PUT_BACK_MS_MAX + 10_000)
+    cluster.world.run(REQUEUE_MS_MAX + 10_000)
     other = EU[0] if node == US[0] and isinstance(cluster, Regions) else cluster.second
     assert client.server.pops_in_flight and bool(cluster.call(other, on_key(take))) == (lost is WriteReply)
     engine = cluster.nodes[node].ports.engine

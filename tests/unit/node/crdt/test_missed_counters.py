@@ -12,7 +12,7 @@ from quorate.dynamo.quorum.messages import Conflict
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.dynamo.versions.record import decode_record
-from quorate.node.crdt.sums import marks_in
+from quorate.node.crdt.sums import observed_resets_in
 from quorate.node.pages import mark_trees
 from quorate.node.pages.messages import PagesAsk
 from tests.unit.counted_members import SIZE, agree, count, do, forget, intercept, part
@@ -40,7 +40,7 @@ def missed(conflicts: Conflicts = "siblings", size: int = 5, **more: Any) -> tup
 def most_marks(cluster: MembershipCluster) -> int:
     """In a record or in a reply."""
     told = [len(one.others.marks) for _, _, one in cluster.sent if isinstance(one, Conflict)]
-    return max(told + [len(marks_in(decode_record(body).elements)) for body in cluster.bodies(b"k") if body])
+    return max(told + [len(observed_resets_in(decode_record(body).elements)) for body in cluster.bodies(b"k") if body])
 
 
 def settle(cluster: MembershipCluster) -> None:

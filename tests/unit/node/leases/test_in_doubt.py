@@ -18,7 +18,7 @@ from quorate.node.crdt.messages import PartialWrite
 from quorate.node.expiry.key_epochs import holds_values
 from quorate.node.leases import completion_store
 from quorate.node.leases.messages import LeaseReply, ReceiptsWrite, TakeNoticeReply
-from quorate.node.leases.takes import RECEIPTS_KEPT_MS
+from quorate.node.leases.takes import COMPLETIONS_KEPT_MS
 from quorate.node.regions.messages import FarWrite
 from quorate_testing.sim.mutants.registry import planted
 from tests.planted_bugs import caught
@@ -236,7 +236,7 @@ def test_receipts_are_left_only_for_a_while_after_a_doubt() -> None:
     client = left_in_doubt(cluster, "GETDEL @")
     cluster.heal()
     assert reply_of(cluster, client) == b"job" and leaves_receipts() and stored()
-    cluster.world.run(RECEIPTS_KEPT_MS + 2_000)
+    cluster.world.run(COMPLETIONS_KEPT_MS + 2_000)
     assert not leaves_receipts() and not stored()
 
 

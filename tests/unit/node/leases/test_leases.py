@@ -9,7 +9,7 @@ import pytest
 from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.expiry.messages import ForwardExpiry
-from quorate.node.leases.lease_table import HOLD_MS, KEPT_MS, LIFETIME, MOVE, NEXT_MS, WRITE, Grant, LeaseTable
+from quorate.node.leases.lease_table import EXPIRE, HOLD_MS, KEPT_MS, MOVE, NEXT_MS, WRITE, Grant, LeaseTable
 from quorate.node.leases.messages import LeaseAsk
 from quorate.node.store import MembershipChange
 from tests.unit.membership_cluster import MembershipCluster
@@ -294,7 +294,7 @@ def test_a_replica_grants_rivals_one_after_the_other_and_the_oldest_first() -> N
     def grants(member: int, number: int, kind: int, since_ms: int, now_ms: int) -> bool:
         return table.grants(Grant(member, number, b"k", kind, since_ms, until=number), HOLD_MS, now_ms)
 
-    assert [grants(1, 1, WRITE, 0, 0), grants(2, 2, WRITE, 1, 1), grants(3, 3, LIFETIME, 2, 2)] == [True, False, True]
+    assert [grants(1, 1, WRITE, 0, 0), grants(2, 2, WRITE, 1, 1), grants(3, 3, EXPIRE, 2, 2)] == [True, False, True]
     assert table.end(1, 1) and not grants(1, 4, WRITE, 3, 3) and grants(2, 5, WRITE, 1, 4)
     assert not grants(3, 6, MOVE, 5, 5) and grants(3, 7, MOVE, 5, 5 + HOLD_MS + NEXT_MS)
     assert (table.end(2, 5), table.end(3, 3), table.expired_until) == (False, False, 5)

@@ -18,7 +18,7 @@ from quorate.node.consensus.messages import RegisterAccept
 from quorate.node.consensus.registers import decode_register
 from quorate.node.crdt.changes import ASSIGN, Change, adopts
 from quorate.node.crdt.elements import HASH
-from quorate.node.crdt.sums import marks_in
+from quorate.node.crdt.sums import observed_resets_in
 from quorate.node.pages.messages import PagesOffer
 from tests.unit.long_commands import Longest, coordinated, while_running
 from tests.unit.paged_cluster import both_kinds, client, cluster_of, fields, held_fields
@@ -245,7 +245,7 @@ def test_a_contested_put_finds_the_counters_of_a_collection_in_steps(pages_per_t
     assert isinstance(coordinated(cluster, 3, PutRequest(b"b", b"k", b"value", operation=7)), PutResult)
     cluster.run_until(lambda: len(set(cluster.bodies(b"k"))) == 1, "the replicas agree")
     assert cluster.counter("puts_in_two_rounds") and max(counts) < 150  # The tree has 400 pages.
-    marks = marks_in(decode_record(cluster.bodies(b"k")[0]).elements)
+    marks = observed_resets_in(decode_record(cluster.bodies(b"k")[0]).elements)
     assert [(mark.name, mark.amount) for mark in marks] == [(HASH + b"last", 5)]
     assert redis.call("GET", "b:k") == b"value"
 

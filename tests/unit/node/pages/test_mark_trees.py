@@ -10,7 +10,7 @@ from quorate.base.limits import PAGES_STAGED_MS
 from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import decode_record
-from quorate.node.crdt.sums import marks_in
+from quorate.node.crdt.sums import observed_resets_in
 from quorate.node.pages.mark_trees import trees_in
 from quorate.node.pages.merge import synced
 from quorate.node.store import MembershipChange
@@ -45,7 +45,7 @@ def test_increments_on_the_other_side_of_a_partition_add_only_themselves(line: s
     count(cluster, second, range(100, 400), 3)
     count(cluster, second, range(200, 201), -1)
     agree(cluster)
-    assert len(marks_in(decode_record(cluster.bodies(b"k")[first - 1]).elements)) < 110
+    assert len(observed_resets_in(decode_record(cluster.bodies(b"k")[first - 1]).elements)) < 110
     assert do(cluster, second, "ZINCRBY 4 m300") == b"7"
     for node in cluster.nodes:
         assert [do(cluster, node, one) for one in ("ZCARD", "ZCOUNT 3 3", "ZRANGE 0 0")] == [300, 298, [b"m200"]]

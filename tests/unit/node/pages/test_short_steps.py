@@ -12,7 +12,7 @@ from quorate.dynamo.ring.buckets import Conflicts
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.waits import pause
 from quorate.node.crdt.elements import HASH
-from quorate.node.crdt.sums import marks_in
+from quorate.node.crdt.sums import observed_resets_in
 from tests.unit.cluster_client import ClusterClient
 from tests.unit.long_commands import (
     Longest,
@@ -99,7 +99,7 @@ def test_a_reset_of_a_collection_with_sums_of_another_node(words: list[Any], wat
         slow_down(monkeypatch, "quorate.node.pages.replica.selections", 30)
     counts = watch(cluster)
     assert isinstance(redis.call(words[0], "b:k", *words[1:]), int | bytes)
-    assert [mark.amount for mark in marks_in(decode_record(cluster.bodies(b"k")[0]).elements)] == [5, 5, 5]
+    assert [mark.amount for mark in observed_resets_in(decode_record(cluster.bodies(b"k")[0]).elements)] == [5, 5, 5]
     assert max(counts) < SHORT
     if "CTX" in words:
         assert redis.call("HKEYS", "b:k") == [b"unseen"]

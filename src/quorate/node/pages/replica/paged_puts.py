@@ -94,7 +94,7 @@ class PagedPuts:
             sums = puts.removed_sums(pages, record, replaced, actor, as_marks)
             marked = puts.for_marks(pages, record, kept, sums, () if context is None else context.marks)
             made = make(puts.excerpt_of(record, members + sums + marked))
-            return made, puts.marks_after(record, decode_record(made[1]), as_marks, replaced)
+            return made, puts.resets_after(record, decode_record(made[1]), as_marks, replaced)
 
         # The put's own sums need no marks. It continues the actor in the marker, unless elements of that actor stay.
         trees = puts.trees_of(record)

@@ -157,7 +157,7 @@ class Leases:
         return LeaseReply(message.id, _OK if lasted else _OUTBID)
 
 
-class Turn:
+class QuorumLease:
     """One turn on one key, at the node that needs it."""
 
     reply_kinds: ClassVar[tuple[type, ...]] = (LeaseReply,)
@@ -394,7 +394,7 @@ class Turn:
         self._is_spoilt = True
 
     def early_time(self) -> int:
-        """For a conditional write (`node.crdt.conditional_writes`); 0: there is none.
+        """For a conditional write (`node.leases.conditional_writes`); 0: there is none.
 
         If an earlier turn has expired, only a second request is certain to be later than its holder's write.
         """

@@ -20,7 +20,7 @@ from quorate.dynamo.versions.dotted_version_vectors import context_of
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import Expiry, Record
 from quorate.node.crdt.changes import IF_UNCHANGED, ONLY_IF_ABSENT, Change, adopts
-from quorate.node.crdt.elements import lifetime_elements
+from quorate.node.crdt.elements import expiry_elements
 from quorate.node.pages import adoption
 
 
@@ -36,7 +36,7 @@ def can_follow(record: Record | None, time: int, now_ms: int) -> bool:
     if record is None:
         return True
     ends = [one.expiry_ms for one in record.siblings]
-    for element in lifetime_elements(record.elements):
+    for element in expiry_elements(record.elements):
         if isinstance(element.value, Expiry):
             ends.append(element.value.expiry_ms)
         elif isinstance(element.value, int):

@@ -14,8 +14,8 @@ from quorate.node.crdt import seen
 from quorate.node.crdt.changes import CLEAR, EXCHANGE, PATCH, REMOVE, REMOVE_SEEN, Change, Outcome, adopts
 from quorate.node.crdt.elements import COUNTER, SET, SORTED_SET, amount_in, elements_of
 from quorate.node.crdt.events import ElementEvent
-from quorate.node.crdt.marked_sums import as_marked, rest_of
-from quorate.node.crdt.sums import marks_for, run_of, without_marked
+from quorate.node.crdt.shard_resets import as_resettable, rest_of
+from quorate.node.crdt.sums import observed_resets_for, shard_of, without_reset_increments
 from quorate.node.leases.takes import Receipt, Span, Take
 
 
@@ -29,12 +29,12 @@ def hands_out(changes: Sequence[Change]) -> bool:
 
 def shows_increments(event: ElementEvent) -> bool:
     """True if the string that `event` has found includes increments that no reset has covered. Text hides them."""
-    if not without_marked(elements_of(event.found.elements, COUNTER), event.marks):
+    if not without_reset_increments(elements_of(event.found.elements, COUNTER), event.marks):
         return False
     return all(number_of(one.value) is not None for one in event.found.siblings[-1:])
 
 
-def spans_removed(event: ElementEvent, changes: Sequence[Change], outcomes: Sequence[Outcome]) -> Iterator[Span]:
+def versions_removed(event: ElementEvent, changes: Sequence[Change], outcomes: Sequence[Outcome]) -> Iterator[Span]:
     """Of the members that these changes remove."""
     for change, outcome in zip(changes, outcomes, strict=True):
         if change.action == REMOVE and outcome:
@@ -46,11 +46,11 @@ def spans_removed(event: ElementEvent, changes: Sequence[Change], outcomes: Sequ
 class Takings:
     """What the requests of one event on `record` take. Create it before they are applied."""
 
-    def __init__(self, event: ElementEvent, record: Record | None, rehearsed: Sequence[Span] | None) -> None:
-        """`rehearsed`: the spans of a long write that was worked out in steps."""
+    def __init__(self, event: ElementEvent, record: Record | None, precomputed: Sequence[Span] | None) -> None:
+        """`precomputed`: the spans of a long write that was worked out in steps."""
         self._event = event
         self._clock = {} if record is None else record.clock
-        self._rehearsed = rehearsed
+        self._rehearsed = precomputed
         self._strings = list(event.found.siblings)
         self._sums = elements_of(event.found.elements, COUNTER)
         self._runs = list(_spans_of(event, self._sums))
@@ -66,10 +66,10 @@ class Takings:
         if first.action == REMOVE_SEEN and first.name == COUNTER and isinstance(first.value, bytes):
             return self._moved_string(seen.decode(first.value))
         if first.action in (EXCHANGE, PATCH):
-            read = with_shown(Context(self._clock, marks=tuple(marks_for(self._sums))), self._strings)
+            read = with_shown(Context(self._clock, marks=tuple(observed_resets_for(self._sums))), self._strings)
             versions = seen.of_string(read, self._strings)
             return Take(() if was_cleared else self._shown(), versions), False
-        found = spans_removed(self._event, changes, outcomes) if self._rehearsed is None else self._rehearsed
+        found = versions_removed(self._event, changes, outcomes) if self._rehearsed is None else self._rehearsed
         if first.action == REMOVE and (was_cleared or self._gone):
             found = [replace(one, is_handed_out=not was_cleared and one.name not in self._gone) for one in found]
         spans = tuple(found)
@@ -102,11 +102,11 @@ def _span_of_string(string: Sibling) -> Span:
 
 def _spans_of(event: ElementEvent, elements: Iterable[Element]) -> Iterator[Span]:
     for element in elements:
-        if amount_in(element.value) is None or (run := as_marked(element.value)) is None:
+        if amount_in(element.value) is None or (run := as_resettable(element.value)) is None:
             yield Span(element.name, element.actor, element.counter - 1, element.counter)
             continue
         begin, before = max(0, run.run - 1, run.reset), rest_of(run.total, run.amount)
-        mark = event.marks.get(run_of(element))
+        mark = event.marks.get(shard_of(element))
         if mark is not None and mark.counter > begin:
             begin, before = mark.counter, mark.amount
         if begin < element.counter:

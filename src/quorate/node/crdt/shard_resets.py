@@ -26,7 +26,7 @@ def rest_of(amount: int | float, seen: int | float) -> int | float:
     return max(-FLOAT_MAX, min(amount_of(total([amount, -seen])), FLOAT_MAX))
 
 
-def as_marked(value: StoredValue) -> MarkedSum | None:
+def as_resettable(value: StoredValue) -> MarkedSum | None:
     """Convert any counter shard to the form that can carry resets. Returns None if `value` was assigned."""
     if isinstance(value, MarkedSum):
         return value
@@ -35,10 +35,10 @@ def as_marked(value: StoredValue) -> MarkedSum | None:
     return MarkedSum(0, value, value) if isinstance(value, (int, float)) else None
 
 
-def with_mark(element: Element, earlier: Element, reset: bool) -> Element:
+def with_observed_reset(element: Element, earlier: Element, reset: bool) -> Element:
     """`element` with a reset, or else a checkpoint, that saw its version `earlier`. Returns `element` itself if
     `earlier` belongs to another shard."""
-    now, then = as_marked(element.value), as_marked(earlier.value)
+    now, then = as_resettable(element.value), as_resettable(earlier.value)
     if now is None or then is None or (element.actor, now.run) != (earlier.actor, then.run):
         return element
     if not now.reset < earlier.counter < element.counter:
@@ -49,7 +49,7 @@ def with_mark(element: Element, earlier: Element, reset: bool) -> Element:
 
 def joined_twins(one: Element, other: Element) -> Element | None:
     """Merge two copies of a shard with the same name and dot. Returns None if they differ in more than their resets."""
-    left, right = as_marked(one.value), as_marked(other.value)
+    left, right = as_resettable(one.value), as_resettable(other.value)
     if left is None or right is None or (one.time, left.run, left.total) != (other.time, right.run, right.total):
         return None
     if not isinstance(one.value, MarkedSum) and not isinstance(other.value, MarkedSum):
