@@ -21,15 +21,12 @@ import sys
 from quorate.base import feature_level
 feature_level.FEATURE_LEVEL_MAX += 1
 
-from functools import reduce
-from operator import or_
-from quorate.node import messages
+from quorate.dynamo.quorum import messages
 
 class Write(messages.Write, frozen=True, tag=1):
     added: str = "by the next version"
 
-known = messages.Message.__args__
-messages.Write, messages.Message = Write, reduce(or_, [Write if one is messages.Write else one for one in known])
+messages.Write = Write
 from quorate.cli.main import main
 sys.argv = ["quorate", *sys.argv[1:]]
 main()

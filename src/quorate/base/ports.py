@@ -12,15 +12,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from enum import IntEnum
-from typing import Protocol
+from typing import Any, Protocol
 
 import msgspec
 
 from quorate.base.errors import StorageError
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import Departed
-from quorate.node.membership.messages import Candidacy, CandidacyReply
-from quorate.node.messages import Message
 
 
 class Clock(Protocol):
@@ -92,7 +90,7 @@ class PeerHandler(Protocol):
         """Another process lives with this node's identity, and is connected with the others; `reason` is for people."""
         ...
 
-    def on_message(self, member: int, message: Message, age_ms: float) -> None:
+    def on_message(self, member: int, message: Any, age_ms: float) -> None:
         """`message` came from `member`; it has waited about `age_ms` on the way (see `Transport`)."""
         ...
 
@@ -102,7 +100,7 @@ class PeerHandler(Protocol):
         """Everything outstanding towards `member` may be lost."""
         ...
 
-    def on_candidacy(self, message: Candidacy, answer: Callable[[CandidacyReply], None]) -> None:
+    def on_candidacy(self, message: Any, answer: Callable[[Any], None]) -> None:
         """A node that holds the cluster's secret, and is no member, asks to become one; `answer` at once, or never."""
         ...
 
@@ -119,7 +117,7 @@ class Transport(Protocol):
     in a buffer is recognised as expired without synchronised clocks.
     """
 
-    def send(self, member: int, message: Message) -> bool:
+    def send(self, member: int, message: Any) -> bool:
         """Queue `message` for the frame that leaves at the end of this turn.
 
         False if there is no connection or its buffer is full: then nothing was sent, and nothing will be.

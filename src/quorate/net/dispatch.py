@@ -10,12 +10,14 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from quorate.base.errors import PeerError
-from quorate.net.checks import Check
+from quorate.net.checks import Checks
+from quorate.net.messages import PeerMessage
 from quorate.net.requests import Operation
-from quorate.node.messages import Message
 
 Handler = Callable[[int, Any, float], None]
-"""handler(member, message, age_ms)"""
+"""Called with the sender's number, the message, and the milliseconds that the message spent in transit."""
+Check = Callable[[Any], None]
+"""Raises `PeerError` if the message is invalid."""
 
 
 class Dispatch:
@@ -26,16 +28,18 @@ class Dispatch:
         "_handlers",
         "_pending",
         "_screened",
+        "_standard_checks",
         "newcomers",
         "refuses_newcomer",
         "replier",
         "reply_age_ms",
     )
 
-    def __init__(self, pending: Mapping[int, Operation], checks: Mapping[type, Check]) -> None:
+    def __init__(self, pending: Mapping[int, Operation], checks: Checks) -> None:
         """`pending`: the requests in flight by number (`requests.RequestTable`)."""
         self._pending = pending
-        self._checks = dict(checks)
+        self._standard_checks = checks
+        self._checks: dict[type, Check] = {}
         self._handlers: dict[type, Handler] = {}
         self._screened: dict[type, Handler] = {}
         """The handlers of messages that are looked at by somebody else first."""
@@ -52,6 +56,17 @@ class Dispatch:
         """Message type → handler; a type is handled by one."""
         assert self._handlers.keys().isdisjoint(handlers)
         self._handlers.update(handlers)
+        for kind in handlers:
+            assert issubclass(kind, PeerMessage)
+            if kind.checks_key:
+                self.add_check(kind, self._standard_checks.key_of)
+            elif kind.check is not PeerMessage.check:
+                self.add_check(kind, _own_check(kind.check, self._standard_checks))
+
+    def add_check(self, kind: type, check: Check) -> None:
+        """Run `check` on each arriving message of type `kind`, before its handler."""
+        assert kind not in self._checks
+        self._checks[kind] = check
 
     def screen(self, kinds: Iterable[type], refuses: Callable[[int, Any], bool]) -> None:
         """From now on, hand messages of these kinds on only if `refuses(member, message)` is false, until `unscreen`.
@@ -67,7 +82,7 @@ class Dispatch:
         self._handlers.update(self._screened)
         self._screened = {}
 
-    def deliver(self, member: int, message: Message, age_ms: float) -> None:
+    def deliver(self, member: int, message: PeerMessage, age_ms: float) -> None:
         """`message` came from `member` and was `age_ms` on its way. Raises `PeerError`."""
         kind = type(message)
         check = self._checks.get(kind)
@@ -75,7 +90,10 @@ class Dispatch:
             check(message)
         if self.newcomers and member in self.newcomers and self.refuses_newcomer(member, message, age_ms):
             return
-        self._handlers[kind](member, message, age_ms)
+        handler = self._handlers.get(kind)
+        if handler is None:
+            raise PeerError(f"a member sent a {kind.__name__}, which this node does not accept from members")
+        handler(member, message, age_ms)
 
     def on_reply(self, member: int, message: Any, age_ms: float) -> None:
         """The handler of replies; one that nobody waits for any more is dropped."""
@@ -86,6 +104,10 @@ class Dispatch:
             self.replier = member
             self.reply_age_ms = age_ms
             operation.on_reply(member, message)
+
+
+def _own_check(check: Callable[[Any, Checks], None], checks: Checks) -> Check:
+    return lambda message: check(message, checks)
 
 
 def _refuse_nothing(member: int, message: Any, age_ms: float) -> bool:

@@ -1,63 +1,82 @@
-"""What all messages between nodes have in common."""
+"""The base classes of all messages between nodes. Each folder defines its own messages in a `messages.py`.
+
+On the wire, a message is a msgpack array that begins with the message's tag. Every field has a type with a range
+(`base.ranges`), which the decoder enforces. A new message needs a new tag (10, 11, 27 to 29, 54 and 55 are retired).
+A new field goes at the end and has a default, so that neighbouring releases understand each other.
+"""
 
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Annotated, Final
+from typing import ClassVar, Final
 
 import msgspec
-from msgspec import Meta
 
-from quorate.base.limits import (
-    COLLECT_ENTRIES_MAX,
-    HOLDS_ENTRIES_MAX,
-)
-from quorate.base.ranges import (
-    Count,
-    Small,
-    WaitMs,
-)
+from quorate.base.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX, KIB
+from quorate.base.ranges import Count, Small, WaitMs
+from quorate.net.checks import Checks
+
+LIGHT_BYTES: Final = 5 * KIB
+"""Upper bound on the encoded size of a message's fixed part: its numbers, one key and the list header."""
+NO_PREVIOUS: Final = -1
+"""Stands for "no digest". A digest of 0 means that the record is absent."""
+
+assert KEY_BYTES_MAX + BUCKET_NAME_BYTES_MAX + 256 < LIGHT_BYTES
+
+_encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class Status(IntEnum):
-    """How a replica answers."""
+    """The outcome of a request to a replica."""
 
     OK = 0
     ABSENT = 1
-    """There is no record (a read), which is an answer, and counts towards R."""
+    """The key has no record. This answer counts towards R."""
     STALE_RING = 2
-    """The replica goes by a newer ring than the request, which it sends along (`Announcement`), or did before."""
+    """The replica uses a newer ring than the request, and sends that ring separately."""
     NOT_REPLICA = 3
     FENCED = 4
+    """The node is in read-only mode."""
     OVERLOADED = 5
     DAMAGED = 6
-    """The record there is does not match its checksum. Not an answer: "absent" would be a false one."""
+    """The stored record fails its checksum. This answer does not count towards R."""
     NOT_READY = 7
-    """This replica is being filled anew (a read), or its tree is being rebuilt (an exchange): ask another, or later."""
+    """The replica is still bootstrapping or rebuilding its Merkle tree. Ask another replica, or retry later."""
     CONFLICT = 8
-    """The write is stored, but the replica holds something that it should have replaced (`quorum.second_round`)."""
+    """The write is stored, but the replica also holds a version that the write should have replaced."""
     UNCERTAIN = 9
-    """The write is stored, but the replica is being filled, and may lack what the write should replace."""
+    """The write is stored, but the replica is bootstrapping and may lack versions that the write should replace."""
     WANTS_WHOLE = 10
-    """The replica does not hold the record that a `PartialWrite` edits, and needs a `Write`."""
+    """The replica lacks the record that a `PartialWrite` edits, and needs a full `Write`."""
     OUTBID = 11
-    """The replica has promised a greater ballot for this register."""
+    """The replica has promised a higher ballot for this register."""
     ANSWERED = 12
-    """The write is stored, and its `EarlyResult` has been used."""
-
-
-NO_PREVIOUS: Final = -1
-"""No digest: 0 stands for an absent record."""
-Places = Annotated[list[Small], Meta(max_length=max(COLLECT_ENTRIES_MAX, HOLDS_ENTRIES_MAX))]
-"""Places in the list of entries of a question."""
+    """The write is stored, and the client has already received its `EarlyResult`."""
 
 
 class PeerMessage(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    pass
+    """Any message between nodes. A subclass declares its replies, its size and its checks on arrival."""
+
+    replies: ClassVar[tuple[type, ...]] = ()
+    """The message types that may answer this one, if it is sent with `ask`."""
+    is_light: ClassVar[bool] = False
+    """True if the message always fits in `LIGHT_BYTES`, apart from a field named `body`. This saves calling `weigh`."""
+    checks_key: ClassVar[bool] = False
+    """True if the receiver checks that the field `key` is a valid storage key. Used instead of `check`."""
+
+    def weigh(self) -> int:
+        """Return an upper bound on the encoded size in bytes, which the transport uses to limit its send queue.
+
+        Messages that carry large values override this, to avoid encoding those values twice.
+        """
+        return LIGHT_BYTES + len(_encode(self))
+
+    def check(self, checks: Checks) -> None:
+        """Raise `PeerError` if no node of this cluster could have sent the message. Runs before its handler."""
 
 
 class PeerRequest(PeerMessage, frozen=True):
-    """A request about keys or partitions."""
+    """A request about keys or partitions. A replica executes it only if it uses the same ring version as the sender."""
 
     id: Count
     remaining_ms: WaitMs
@@ -65,5 +84,7 @@ class PeerRequest(PeerMessage, frozen=True):
 
 
 class PeerReply(PeerMessage, frozen=True):
+    """The answer to the request with the same `id`."""
+
     id: Count
     status: Small

@@ -12,7 +12,7 @@ from quorate.base.steps import Wait as Wait  # noqa: PLC0414
 from quorate.base.steps import run as run  # noqa: PLC0414
 from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.dynamo.gossip.peers import Peers
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
 
 T = TypeVar("T")
 
@@ -67,7 +67,7 @@ def admission(ports: Ports, background: BackgroundAdmission, operations: int) ->
     return Wait(start)
 
 
-def answer(peers: Peers, member: int, question: Callable[[int], Message], timeout_ms: float) -> Wait[Any]:
+def answer(peers: Peers, member: int, question: Callable[[int], PeerMessage], timeout_ms: float) -> Wait[Any]:
     """Ask `member` the message that `question(id)` makes; its reply, or None if none came in time."""
 
     def start(resume: Callable[[Any], None]) -> None:
@@ -77,7 +77,7 @@ def answer(peers: Peers, member: int, question: Callable[[int], Message], timeou
 
 
 def answers(
-    peers: Peers, members: Sequence[int], question: Callable[[int], Message], timeout_ms: float
+    peers: Peers, members: Sequence[int], question: Callable[[int], PeerMessage], timeout_ms: float
 ) -> Wait[Answers]:
     """Ask all `members` the message that `question(id)` makes; what came in time."""
     return Wait(lambda resume: ask(peers, members, question, timeout_ms, resume))
@@ -87,11 +87,11 @@ def answers_until(
     ports: Ports,
     peers: Peers,
     members: Sequence[int],
-    question: Callable[[int], Message],
+    question: Callable[[int], PeerMessage],
     timeout_ms: float,
     is_enough: Callable[[Answers], bool],
     hedge_ms: float = 0,
-    ask_self: Callable[[Message, Callable[[Message], None]], None] | None = None,
+    ask_self: Callable[[PeerMessage, Callable[[PeerMessage], None]], None] | None = None,
 ) -> Wait[Answers]:
     """As `answers`, but it ends as soon as they are enough.
 

@@ -24,8 +24,8 @@ from quorate.base.limits import (
     RECONNECT_DELAY_MAX_MS,
     RECONNECT_DELAY_MIN_MS,
 )
-from quorate.net.codec import decode_messages
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
+from quorate.node.messages import CODEC
 from quorate_testing.sim.clocks import MachineClock
 from quorate_testing.sim.connection import CLOSED, OPEN, Connection
 from quorate_testing.sim.link import Link
@@ -53,9 +53,9 @@ class Network:
         for member in members:
             self.add(member)
         self.frames_delivered = 0
-        self.on_deliver: Callable[[int, int, Message], None] | None = None
+        self.on_deliver: Callable[[int, int, PeerMessage], None] | None = None
         """Called with (source, target, message) right before a message is handed to its receiver."""
-        self.on_sent: Callable[[int, Message], None] = lambda source, message: None
+        self.on_sent: Callable[[int, PeerMessage], None] = lambda source, message: None
         """Called with (source, message) when a node sends a message."""
 
     def add(self, member: int, distances_ms: Mapping[int, float] | None = None) -> None:
@@ -184,7 +184,7 @@ class Network:
         )
         handler = receiver.handler
         assert handler is not None, "a transport is attached before it connects"
-        for message in decode_messages(frame):
+        for message in CODEC.decode(frame):
             if self.on_deliver is not None:
                 self.on_deliver(source, target, message)
             handler.on_message(source, message, age_ms)
@@ -327,10 +327,10 @@ def _pair(first: int, second: int) -> Pair:
 
 def _describe(frame: bytes) -> str:
     """A frame's messages for the transcript: type, id and what tells most."""
-    return "  ".join(describe_message(message) for message in decode_messages(frame))
+    return "  ".join(describe_message(message) for message in CODEC.decode(frame))
 
 
-def describe_message(message: Message) -> str:
+def describe_message(message: PeerMessage) -> str:
     parts = [type(message).__name__]
     for name in ("id", "key", "status", "full", "request", "result"):
         if hasattr(message, name):

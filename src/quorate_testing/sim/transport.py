@@ -15,7 +15,7 @@ from quorate.base.ports import PeerHandler
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import Departed
 from quorate.net.codec import encode_messages
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
 from quorate_testing.sim.clocks import MachineClock
 from quorate_testing.sim.connection import Connection
 from quorate_testing.sim.loop import Process
@@ -41,7 +41,7 @@ class SimTransport:
         self._highest = member
         self.listening = False
         """The node has said who belongs to its cluster."""
-        self._outbox: dict[int, list[Message]] = {}
+        self._outbox: dict[int, list[PeerMessage]] = {}
         self.sent: dict[int, int] = {}
         self.received: dict[int, int] = {}
         """Frames, by member."""
@@ -50,7 +50,7 @@ class SimTransport:
         """Say who hears what arrives; before anything can."""
         self.handler = handler
 
-    def send(self, member: int, message: Message) -> bool:
+    def send(self, member: int, message: PeerMessage) -> bool:
         if member not in self.connections:
             return False
         self._network.on_sent(self._member, message)

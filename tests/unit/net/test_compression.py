@@ -9,9 +9,10 @@ import pytest
 
 from quorate.base.errors import PeerError
 from quorate.dynamo.gossip.messages import Probe
-from quorate.net.codec import decode_messages, encode_messages
+from quorate.net.codec import encode_messages
 from quorate.net.compression import COMPRESSED, Compressor, expanded
 from quorate.net.framing import BODY_BYTES_MAX
+from quorate.node.messages import CODEC
 
 
 def test_what_is_worth_it_is_compressed_and_comes_back() -> None:
@@ -26,7 +27,7 @@ def test_no_list_of_messages_is_taken_for_a_compressed_one() -> None:
     for count in (0, 1, 15, 16, 70_000):
         assert encode_messages([Probe(1)] * count)[0] != COMPRESSED
     with pytest.raises(PeerError):
-        decode_messages(bytes([COMPRESSED]))
+        CODEC.decode(bytes([COMPRESSED]))
 
 
 def test_small_and_random_bodies_go_as_they_are() -> None:

@@ -16,10 +16,11 @@ from quorate.base.limits import FRAME_BYTES_MAX, KEY_BYTES_MAX, KIB, MIB, SLOTS
 from quorate.dynamo.quorum.messages import ForwardReply, Read, ReadReply, Write, WriteReply
 from quorate.net.address import join_address, split_address
 from quorate.net.age import DRIFT, FrameAge
-from quorate.net.codec import LIGHT_BYTES, PING, decode_messages, encode_messages, weigh
+from quorate.net.codec import PING, encode_messages
 from quorate.net.framing import HEADER_BYTES, FrameReader, frame_header
+from quorate.net.messages import LIGHT_BYTES, PeerMessage
 from quorate.node.listing.messages import ScannedKey, ScannedPartition, ScanReply
-from quorate.node.messages import Message
+from quorate.node.messages import CODEC
 from quorate.node.reports.messages import StatusReply
 from tests.sampling import examples
 
@@ -212,21 +213,21 @@ messages = st.one_of(
 
 @examples(25)
 @given(st.lists(messages, max_size=5))
-def test_messages_survive_the_wire(batch: list[Message]) -> None:
+def test_messages_survive_the_wire(batch: list[PeerMessage]) -> None:
     body = encode_messages(batch)
-    assert decode_messages(body) == batch
-    assert decode_messages(memoryview(body)) == batch
+    assert CODEC.decode(body) == batch
+    assert CODEC.decode(memoryview(body)) == batch
 
 
 @examples(25)
 @given(messages)
-def test_a_message_never_takes_more_than_it_weighs(message: Message) -> None:
+def test_a_message_never_takes_more_than_it_weighs(message: PeerMessage) -> None:
     size = len(encode_messages([message]))
-    assert size <= weigh(message) <= size + LIGHT_BYTES
+    assert size <= CODEC.weigh(message) <= size + LIGHT_BYTES
 
 
 def test_a_ping_is_an_empty_list() -> None:
-    assert decode_messages(PING) == []
+    assert CODEC.decode(PING) == []
 
 
 @pytest.mark.parametrize(
@@ -248,7 +249,7 @@ def test_anything_else_is_the_peers_error_and_takes_no_memory(body: bytes) -> No
     tracemalloc.start()
     try:
         with pytest.raises(PeerError, match="no valid messages"):
-            decode_messages(body)
+            CODEC.decode(body)
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()

@@ -13,7 +13,8 @@ from quorate.dynamo.gossip.gossip import MemberState
 from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.versions.record import Context, Record
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
+from quorate.node.messages import CODEC
 from quorate.node.peers.incarnations import Greeting
 
 LIMITED_BY_THE_FRAME = [
@@ -68,7 +69,7 @@ def unbounded(kind: inspect.Type, where: str) -> Iterator[str]:
             yield f"{where}: {kind}"
 
 
-@pytest.mark.parametrize("kind", [Message, Record, Context, Greeting, MemberState, ClusterMetadata])
+@pytest.mark.parametrize("kind", [CODEC.union, Record, Context, Greeting, MemberState, ClusterMetadata])
 def test_every_field_has_a_range(kind: Any) -> None:
     found = dict.fromkeys(unbounded(inspect.type_info(kind), "it"))
     assert [place for place in found if place not in LIMITED_BY_THE_FRAME] == []
@@ -92,6 +93,6 @@ def test_a_field_without_a_range_is_found() -> None:
         Read(1, 1_000, 1, bytes(4_200), True),
     ],
 )
-def test_the_decoder_refuses_what_lies_outside(message: Message) -> None:
+def test_the_decoder_refuses_what_lies_outside(message: PeerMessage) -> None:
     with pytest.raises(msgspec.ValidationError):
-        msgspec.msgpack.decode(msgspec.msgpack.encode(message), type=Message)
+        msgspec.msgpack.decode(msgspec.msgpack.encode(message), type=CODEC.union)

@@ -33,12 +33,14 @@ from quorate.base.limits import (
 from quorate.base.ports import Rng
 from quorate.compat.levels import FIRST_LEVEL
 from quorate.net.address import split_address
-from quorate.net.codec import decode_messages, encode_messages
+from quorate.net.codec import Codec, encode_messages
 from quorate.net.framing import FrameReader, frame_header
 from quorate.net.handshake import CANDIDATE, NONCE_BYTES, Credentials, Handshake, HandshakeRefused, Identity, Role
+from quorate.node.membership import messages
 from quorate.node.membership.messages import Candidacy, CandidacyReply
 
 _CHUNK_BYTES = 256 * KIB
+_CODEC = Codec(messages)
 
 
 class Answer(NamedTuple):
@@ -72,7 +74,7 @@ async def ask(address: str, candidacy: Candidacy, secret: bytes, cluster_id: str
         proof = proof_of(candidacy.key, link.channel) if candidacy.key and not founds else ""
         link.write(encode_messages([replace(candidacy, key=proof, peers=candidacy.peers if founds else [])]))
         while True:
-            for message in decode_messages(await link.frame()):
+            for message in _CODEC.decode(await link.frame()):
                 if isinstance(message, Candidacy if founds else CandidacyReply):
                     return Answer(peer.name, "" if founds else handshake.peer_cluster_id, message)
 
@@ -134,7 +136,7 @@ async def _answer(
     while not handshake.done:
         link.write(handshake.receive(await link.frame()) or b"")
     link.grow()
-    for message in decode_messages(await link.frame()):
+    for message in _CODEC.decode(await link.frame()):
         if isinstance(message, Candidacy):
             on_asked(message)
             link.write(encode_messages([candidacy]))

@@ -57,19 +57,16 @@ from quorate.net.address import join_address
 from quorate.net.age import FrameAge
 from quorate.net.codec import (
     LARGE_BODY_BYTES,
-    LIGHT_BYTES,
     MESSAGE_BYTES_MAX,
     PING,
-    decode_large,
-    decode_messages,
+    Codec,
     encode_messages,
-    weigh,
 )
 from quorate.net.compression import COMPRESSED, Compressor, expanded
 from quorate.net.framing import BODY_BYTES_MAX, HEADER_BYTES, Body, FrameReader, frame_header
 from quorate.net.handshake import CANDIDATE, Handshake, HandshakeRefused, RefusalCode
+from quorate.net.messages import LIGHT_BYTES, PeerMessage
 from quorate.node.membership.messages import Candidacy, CandidacyReply
-from quorate.node.messages import Message
 
 SILENCE_TICKS_MAX: Final = PEER_SILENCE_TIMEOUT_MS // PEER_PING_INTERVAL_MS
 _PIECE_BYTES: Final = 128 * 1024
@@ -117,6 +114,7 @@ class PeerConnection:
         "_age",
         "_channel",
         "_checking",
+        "_codec",
         "_compressor",
         "_delivering",
         "_frames_out_at_tick",
@@ -153,6 +151,7 @@ class PeerConnection:
         owner: ConnectionOwner,
         handshake: Handshake,
         handler: PeerHandler,
+        codec: Codec,
         clock: Clock,
         scheduler: Scheduler,
         dialled: Member | None = None,
@@ -171,6 +170,7 @@ class PeerConnection:
         """When bytes last came."""
         self.remote = "unknown address"
         self._owner = owner
+        self._codec = codec
         self._handshake = handshake
         self._on_message = handler.on_message
         self._on_candidacy = handler.on_candidacy
@@ -185,7 +185,7 @@ class PeerConnection:
         self._checking: asyncio.Task[None] | None = None
         """An answer to a candidate that is looked at before it is sent."""
         self._age = FrameAge()
-        self._delivering: list[Message] = []
+        self._delivering: list[PeerMessage] = []
         self._silent_ticks = 0
         self._frames_out_at_tick = 0
         self._compressor: Compressor | None = None
@@ -194,7 +194,7 @@ class PeerConnection:
         self._held: deque[bytes | memoryview] = deque()
         """Pieces of frames that wait for it."""
         self._held_bytes = 0
-        self._queue: list[Message] = []
+        self._queue: list[PeerMessage] = []
         self._queued_bytes = 0
         self._room_bytes = MESSAGE_BYTES_MAX
         """Up to so many queued bytes nothing needs to be looked at: at least that much fits, and in one frame."""
@@ -285,18 +285,18 @@ class PeerConnection:
         else:
             self._fail(PeerError(f"{code}: {reason}"))
 
-    def send(self, message: Message) -> bool:
+    def send(self, message: PeerMessage) -> bool:
         """See `quorate.base.ports.Transport.send`."""
         # What the hot path sends, by exact type; see `weigh`, which costs a call.
         kind = type(message)
         if kind is _WRITE_REPLY:
             weight = LIGHT_BYTES
         elif kind is _WRITE or kind is _READ_REPLY:
-            weight = LIGHT_BYTES + len(message.body)  # type: ignore[union-attr]
+            weight = LIGHT_BYTES + len(message.body)  # type: ignore[attr-defined]
         elif kind is _READ:
             weight = LIGHT_BYTES
         else:
-            weight = weigh(message)
+            weight = self._codec.weigh(message)
         queued_bytes = self._queued_bytes + weight
         if queued_bytes > self._room_bytes and not self._make_room(queued_bytes, weight):
             return False
@@ -377,7 +377,7 @@ class PeerConnection:
         raise PeerError("a frame came before the handshake was done")
 
     def _on_candidate_frame(self, _sent_ms: float, body: Body) -> None:
-        for message in decode_messages(body):
+        for message in self._codec.decode(body):
             if type(message) is not Candidacy:
                 raise PeerError(f"a candidate sent a {type(message).__name__}, which only members may")
             if self.counters.messages_in:
@@ -409,14 +409,14 @@ class PeerConnection:
         if body[0] == COMPRESSED:
             body = expanded(body)
         if len(body) < LARGE_BODY_BYTES:
-            self._deliver(decode_messages(body), age_ms)
+            self._deliver(self._codec.decode(body), age_ms)
             return
-        for message in decode_large(body):
+        for message in self._codec.decode_large(body):
             if self.ended:
                 return
             self._deliver([message], age_ms)
 
-    def _deliver(self, messages: list[Message], age_ms: float) -> None:
+    def _deliver(self, messages: list[PeerMessage], age_ms: float) -> None:
         self.counters.messages_in += len(messages)
         # `end` empties this list, so that nothing is delivered after `on_disconnected`.
         self._delivering = messages
@@ -469,7 +469,7 @@ class PeerConnection:
         assert self._transport is not None
         return self._held_bytes + self._transport.get_write_buffer_size()
 
-    def _write_split(self, messages: list[Message]) -> None:
+    def _write_split(self, messages: list[PeerMessage]) -> None:
         """Send `messages`, which are too much for one frame, as several."""
         if len(messages) == 1:
             log.error("a %s for member %d fits in no frame; it is lost", type(messages[0]).__name__, self.member)

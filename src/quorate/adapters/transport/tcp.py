@@ -54,6 +54,7 @@ from quorate.base.ports import Cancellable, Clock, PeerHandler, Rng, Scheduler
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import Departed
 from quorate.net.address import split_address
+from quorate.net.codec import Codec
 from quorate.net.handshake import (
     CANDIDATE,
     NONCE_BYTES,
@@ -64,7 +65,7 @@ from quorate.net.handshake import (
     RefusalCode,
     Role,
 )
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
 
 log: Final = logging.getLogger("quorate.peer")
 
@@ -83,6 +84,7 @@ class TcpTransport:
         identity: Identity,
         credentials: Credentials,
         tls: PeerTls,
+        codec: Codec,
         members: Sequence[Member],
         clock: Clock,
         rng: Rng,
@@ -95,6 +97,7 @@ class TcpTransport:
         self._identity = identity
         self._credentials = credentials
         self._tls = tls
+        self._codec = codec
         self._clock = clock
         self._rng = rng
         self._scheduler = scheduler
@@ -183,7 +186,7 @@ class TcpTransport:
             for connection in list(self._open):
                 connection.end(None)
 
-    def send(self, member: int, message: Message) -> bool:
+    def send(self, member: int, message: PeerMessage) -> bool:
         connection = self._ready.get(member)
         return connection is not None and connection.send(message)
 
@@ -384,7 +387,9 @@ class TcpTransport:
             self._handler.greet,
         )
         channel = self._tls.channel if role is Role.ACCEPTOR else b""
-        connection = PeerConnection(self, handshake, self._handler, self._clock, self._scheduler, dialled, channel)
+        connection = PeerConnection(
+            self, handshake, self._handler, self._codec, self._clock, self._scheduler, dialled, channel
+        )
         return cast(asyncio.Protocol, connection)
 
     def _start_dialing(self, member: Member) -> None:

@@ -48,6 +48,7 @@ from quorate.base.errors import CallerError, PeerError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.base.limits import KIB, MEMBER_TEXT_CHARACTERS_MAX, MEMBERS_MAX
 from quorate.base.ranges import Count, Number, Text
+from quorate.net.messages import PeerMessage
 
 if TYPE_CHECKING:
     from quorate.base.ports import Rng
@@ -109,7 +110,7 @@ class MemberState(msgspec.Struct, array_like=True, frozen=True):
     facts: MemberFacts
 
 
-class GossipSyn(msgspec.Struct, array_like=True, frozen=True, tag=39):
+class GossipSyn(PeerMessage, frozen=True, tag=39):
     """`sums`: for each group the XOR of its states' hashes, 8 bytes each, big-endian."""
 
     ring: RingRank
@@ -118,7 +119,7 @@ class GossipSyn(msgspec.Struct, array_like=True, frozen=True, tag=39):
     """The sender's clock. Quorate 0.10 ignores it, and sends none."""
 
 
-class GossipDigest(msgspec.Struct, array_like=True, frozen=True, tag=40):
+class GossipDigest(PeerMessage, frozen=True, tag=40):
     """All that the sender holds in those `groups` (a bit each) that differ, as `DIGEST_ENTRY`s."""
 
     ring: RingRank
@@ -126,7 +127,7 @@ class GossipDigest(msgspec.Struct, array_like=True, frozen=True, tag=40):
     entries: Annotated[bytes, msgspec.Meta(max_length=MEMBERS_MAX * DIGEST_ENTRY.size)]
 
 
-class GossipStates(msgspec.Struct, array_like=True, frozen=True, tag=41):
+class GossipStates(PeerMessage, frozen=True, tag=41):
     """`states`: encoded `MemberState`s. `wanted`: numbers of members whose states the sender would like."""
 
     ring: RingRank

@@ -25,9 +25,9 @@ from quorate.dynamo.gossip.gossip import (
     next_generation,
 )
 from quorate.dynamo.repair.bootstrap import Bootstrap
+from quorate.dynamo.ring.local_ring import LocalRing
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.view import ClusterView
-from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.peers.clocks import Clocks
 from quorate.node.transactions.emptied_note import EmptiedNote
 from quorate.storage.documents import load_whole, sealed
@@ -46,7 +46,7 @@ class GossipRounds:
         ports: Ports,
         view: ClusterView,
         clocks: Clocks,
-        rings: CurrentRing,
+        rings: LocalRing,
         bootstrap: Bootstrap,
         emptied: EmptiedNote,
         own: Member,
@@ -71,7 +71,7 @@ class GossipRounds:
     def on_ring(self) -> None:
         """This node goes by another ring, or is filled: spread it with the next conversation."""
         ring = self._view.ring
-        rank = self._rings.chain.confirmed.position
+        rank = self._rings.position
         self._gossip.set_ring(rank, {member.number: member.id for member in ring.members})
         self._gossip.announce(self._facts())
 
@@ -99,7 +99,7 @@ class GossipRounds:
     def _facts(self) -> MemberFacts:
         own = self._own
         return MemberFacts(
-            confirmed=self._rings.chain.confirmed.position,
+            confirmed=self._rings.position,
             filled=self.filled,
             leaving=False,
             peer_address=own.peer_address,

@@ -8,11 +8,13 @@ from quorate.base.ranges import (
 from quorate.net.messages import PeerMessage
 
 
+class ProbeReply(PeerMessage, frozen=True, tag=17):
+    id: Count
+
+
 class Probe(PeerMessage, frozen=True, tag=16):
     """Are you well? Sent to peers that have fallen silent."""
 
     id: Count
 
-
-class ProbeReply(PeerMessage, frozen=True, tag=17):
-    id: Count
+    replies = (ProbeReply,)

@@ -14,10 +14,10 @@ from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.dynamo.gossip.silence_check import check_silence
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS
-from quorate.net.checks import Arrivals
+from quorate.net.checks import Checks
 from quorate.net.dispatch import Dispatch
+from quorate.net.messages import PeerMessage
 from quorate.net.requests import RequestTable
-from quorate.node.messages import Message
 from quorate.node.peers.clocks import Clocks
 from quorate.node.reports.staleness.one_way_latencies import OneWayLatencies
 
@@ -75,7 +75,8 @@ class Peers:
         self.requests = RequestTable(
             ports.clock, ports.scheduler, ports.rng, self.on_stall, partial(check_silence, self, ports)
         )
-        self.dispatch = Dispatch(self.requests.pending, Arrivals(view, ports.clock).checks())
+        checks = Checks(view.ring.partitions, ports.clock, lambda: view.ring.last_number)
+        self.dispatch = Dispatch(self.requests.pending, checks)
         self.latencies = OneWayLatencies(ports.clock.monotonic_ms())
 
     @property
@@ -177,7 +178,7 @@ class Peers:
                     longest_ms = max(longest_ms, distant[member])
         return longest_ms
 
-    def send(self, member: int, message: Message) -> bool:
+    def send(self, member: int, message: PeerMessage) -> bool:
         """False: there is no connection that takes it."""
         return self._ports.transport.send(member, message)
 

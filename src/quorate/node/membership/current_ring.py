@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -33,13 +33,14 @@ from quorate.base.limits import MIB, RECONNECT_DELAY_MAX_MS
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, Witness
 from quorate.compat.rings import migrated_ledger, must_fill_again
+from quorate.dynamo.ring.local_ring import LocalRing, Versioned
 from quorate.dynamo.ring.metadata import leaves_out, of_value, without_newer_secrets
 from quorate.dynamo.ring.view import ClusterView
+from quorate.net.messages import PeerMessage
 from quorate.node.membership.paxos.chain import RingChain, Verdict
 from quorate.node.membership.paxos.ledger import Held, LedgerState, Memory, forgotten
 from quorate.node.membership.paxos.protocol import Announcement, RingAsk, RingValue
 from quorate.node.membership.plans.succession import hosts_of
-from quorate.node.messages import Message
 from quorate.storage.documents import load, sealed
 
 log = logging.getLogger(__name__)
@@ -66,13 +67,6 @@ WIPED: Final = (
 T = TypeVar("T")
 
 
-class Versioned(Protocol):
-    """A request between nodes."""
-
-    @property
-    def ring_version(self) -> int: ...
-
-
 class _Parked(msgspec.Struct, gc=False):
     member: int
     message: Any
@@ -80,7 +74,7 @@ class _Parked(msgspec.Struct, gc=False):
     since_ms: float
 
 
-class CurrentRing:
+class CurrentRing(LocalRing):
     """One node's rings. Made before everything else, since all parts look at its `view`."""
 
     def __init__(
@@ -103,7 +97,7 @@ class CurrentRing:
         """Called when the node goes by a newer ring."""
         self.on_connection: Callable[[int], None] = lambda member: None
         """Called with each member that connects, before its first message."""
-        self.on_message: Callable[[int, Message, float], None] = lambda member, message, age_ms: None
+        self.on_message: Callable[[int, PeerMessage, float], None] = lambda member, message, age_ms: None
         """Takes what was parked."""
         self.on_fork: Callable[[RingValue], None] = lambda ring: None
         """Called with a ring that was decided, and is not in the history of this node's."""
@@ -114,7 +108,7 @@ class CurrentRing:
         self._founding = founding
         self._present = saved.ring
         """What the view shows."""
-        self.view = ClusterView(ports.number, of_value(saved.ring))
+        super().__init__(ClusterView(ports.number, of_value(saved.ring)))
         self.left_none_ms = ports.clock.wall_ms() if saved.ring.version > 1 or saved.wiped else 0
         """No bucket has left `conflicts=none` after this Unix time; 0: never. The ring does not tell, so after a start
         this is the time of the start."""
@@ -146,6 +140,10 @@ class CurrentRing:
         self.view.awaits_members = False
         if not self.doubted or self._meets_others():
             self._go_by_newest()
+
+    @property
+    def position(self) -> tuple[int, int]:
+        return self.chain.confirmed.position
 
     @property
     def why_not_serving(self) -> str:

@@ -20,12 +20,6 @@ from quorate.net.messages import PeerMessage
 from quorate.node.membership.paxos.protocol import RingValue
 
 
-class StandingAsk(PeerMessage, frozen=True, tag=42):
-    """Where do you stand in the change of the ring that is under way?"""
-
-    id: Count
-
-
 class StandingReply(PeerMessage, frozen=True, tag=43):
     """Ranks (forced, version): the newest ring that the sender has adopted durably, and the ring that began the plan
     for which it holds all that it is to own ((0, 0): none). With the id 0 it answers no question, but reports to the
@@ -36,6 +30,19 @@ class StandingReply(PeerMessage, frozen=True, tag=43):
     filled: tuple[Count, Count]
 
 
+class StandingAsk(PeerMessage, frozen=True, tag=42):
+    """Where do you stand in the change of the ring that is under way?"""
+
+    id: Count
+
+    replies = (StandingReply,)
+
+
+class ReachableReply(PeerMessage, frozen=True, tag=51):
+    id: Count
+    answering: Numbers
+
+
 class ReachableAsk(PeerMessage, frozen=True, tag=50):
     """Which of these `members` answer the receiver right now?"""
 
@@ -43,10 +50,7 @@ class ReachableAsk(PeerMessage, frozen=True, tag=50):
     remaining_ms: WaitMs
     members: Numbers
 
-
-class ReachableReply(PeerMessage, frozen=True, tag=51):
-    id: Count
-    answering: Numbers
+    replies = (ReachableReply,)
 
 
 class Candidacy(PeerMessage, frozen=True, tag=44):

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from quorate.base.errors import PeerError
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip import gossip as gossiped
@@ -18,6 +19,7 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.repair.bootstrap import Bootstrap
+from quorate.dynamo.ring.metadata import of_value
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.view import ClusterView
 from quorate.node.buckets.bucket_changes import BucketChanges
@@ -108,6 +110,7 @@ class RingService:
         rings.on_fork = RingForks(ports, view, rings, decisions, self.buckets).keep_both
         self.departure = Departure(ports, view, peers, load, rings, storage, on_departed)
         rings.on_adopted, rings.on_connection = self._on_ring, self._emptied.on_connected
+        self._add_checks()
 
     def start(self) -> None:
         """Begin to take part."""
@@ -181,6 +184,20 @@ class RingService:
         }
 
     # --- inside ---
+
+    def _add_checks(self) -> None:
+        """Validate the rings inside messages on arrival. The messages cannot do that: to Paxos, a ring is opaque."""
+        add, check = self._peers.dispatch.add_check, self._check_rings
+        add(consensus.Prepare, lambda message: check(message.catch_up))
+        add(consensus.Accept, lambda message: check(message.value, message.catch_up))
+        add(consensus.Promise, lambda message: check(message.accepted and message.accepted.value))
+        for kind in (consensus.Refusal, consensus.Announcement, consensus.RecoveryAnswer):
+            add(kind, lambda message: check(message.ring))
+
+    def _check_rings(self, *rings: consensus.RingValue | None) -> None:
+        for ring in rings:
+            if ring is not None and of_value(ring).ring.partitions != self._view.ring.partitions:
+                raise PeerError("a peer sent a ring with another number of partitions, which never changes")
 
     def _on_standing(self, on_reply: Handler) -> Handler:
         def handle(member: int, message: StandingReply, age_ms: float) -> None:

@@ -21,7 +21,7 @@ from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.view import ClusterView
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
 from quorate.node.peers.messages import Introduction, IntroductionReply, StoreState
 
 FIRST_TIMEOUT_MS: Final = 500
@@ -79,7 +79,7 @@ class Introductions:
             return
         asked_ms = self._ports.clock.monotonic_ms()
 
-        def question(operation: int) -> Message:
+        def question(operation: int) -> PeerMessage:
             return Introduction(operation, self._state())
 
         def done(answers: Answers) -> None:

@@ -18,7 +18,10 @@ from quorate.base.ranges import (
     Numbers,
     Partition,
 )
-from quorate.net.messages import PeerMessage
+from quorate.net.checks import Checks
+from quorate.net.messages import LIGHT_BYTES, PeerMessage
+from quorate.node.tombstones.messages import check_stamp
+from quorate.node.tombstones.stamps import time_of
 
 
 class StoreState(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -35,6 +38,20 @@ class StoreState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     wall_ms: Count = 0
     """Its clock. Quorate 0.10 ignores it, and sends none."""
 
+    def check(self, checks: Checks) -> None:
+        checks.partitions(self.stamps)
+        for confirmed, collected in self.stamps.values():
+            check_stamp(checks, max(confirmed, collected))
+            checks.time(max(time_of(confirmed), time_of(collected)))
+
+
+class IntroductionReply(PeerMessage, frozen=True, tag=49):
+    id: Count
+    state: StoreState
+
+    def check(self, checks: Checks) -> None:
+        self.state.check(checks)
+
 
 class Introduction(PeerMessage, frozen=True, tag=48):
     """The first question on every connection, in each direction; see `node.peers.introductions`."""
@@ -42,10 +59,10 @@ class Introduction(PeerMessage, frozen=True, tag=48):
     id: Count
     state: StoreState
 
+    replies = (IntroductionReply,)
 
-class IntroductionReply(PeerMessage, frozen=True, tag=49):
-    id: Count
-    state: StoreState
+    def check(self, checks: Checks) -> None:
+        self.state.check(checks)
 
 
 class Published(PeerMessage, frozen=True, tag=52):
@@ -55,6 +72,9 @@ class Published(PeerMessage, frozen=True, tag=52):
     message: Body
     sharded: bool
     """The channel is one of SSUBSCRIBE."""
+
+    def weigh(self) -> int:
+        return LIGHT_BYTES + len(self.message)
 
 
 class Stopping(PeerMessage, frozen=True, tag=62):

@@ -19,10 +19,10 @@ from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip import gossip
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.net.dispatch import Dispatch
+from quorate.net.messages import PeerMessage
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.paxos import protocol as consensus
 from quorate.node.membership.paxos.ledger import Memory
-from quorate.node.messages import Message
 from quorate.node.peers.messages import Introduction, IntroductionReply
 
 _RING_NEWS: Final = (
@@ -54,7 +54,7 @@ class Newcomers:
         self._ports = ports
         self._rings = rings
         self._dispatch = dispatch
-        self._introductions: dict[int, tuple[Message, float]] = {}
+        self._introductions: dict[int, tuple[PeerMessage, float]] = {}
         """The latest of each."""
         dispatch.refuses_newcomer = self._refuses
 

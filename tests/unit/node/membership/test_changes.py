@@ -6,8 +6,8 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.dynamo.ring.transition import Stage
+from quorate.net.messages import PeerMessage
 from quorate.node.membership.paxos.protocol import Prepare
-from quorate.node.messages import Message
 from quorate.node.store import Admin, MembershipChange
 from tests.unit.membership_cluster import MembershipCluster
 
@@ -73,9 +73,9 @@ def test_a_change_that_nobody_votes_for_at_first_is_not_planned_again(monkeypatc
     reconfiguration = cluster.nodes[1].ring_service.reconfiguration
     plan, transmit = reconfiguration._plan, cluster.transmit
     planned: list[MembershipChange] = []
-    lost: list[Message] = []
+    lost: list[PeerMessage] = []
 
-    def lose_first(sender: int, target: int, message: Message) -> None:
+    def lose_first(sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, Prepare) and len(lost) < 3:
             lost.append(message)
         else:

@@ -11,10 +11,9 @@ from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import ForwardReply, ReadReply, Write, WriteReply
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.transition import Stage
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.node.membership import current_ring
 from quorate.node.membership.paxos.protocol import Assent, Prepare, Promise
-from quorate.node.messages import Message
 from quorate.node.store import Admin, MembershipChange
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import KEYS, MembershipCluster
@@ -172,7 +171,7 @@ def test_no_vote_leaves_a_node_before_it_is_durable(number: int) -> None:
     assert isinstance(answers[0], Admin) and released >= 2
 
 
-def write_of(cluster: MembershipCluster, number: int, remaining_ms: int = 1_000) -> Message:
+def write_of(cluster: MembershipCluster, number: int, remaining_ms: int = 1_000) -> PeerMessage:
     return Write(number, remaining_ms, 99, stored_key(cluster, b"k1"), b"x" * 100, 0)
 
 

@@ -8,6 +8,7 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.dynamo.ring.transition import Stage
+from quorate.net.messages import PeerMessage
 from quorate.node.buckets.bucket_changes import ASKED_MAX
 from quorate.node.membership.current_ring import ASK_INTERVAL_MS as RING_ASK_INTERVAL_MS
 from quorate.node.membership.departure import LINGER_MIN_MS, STALLED_MS
@@ -17,7 +18,6 @@ from quorate.node.membership.paxos.proposer import ATTEMPT_TIMEOUT_MS, ATTEMPTS_
 from quorate.node.membership.paxos.protocol import Announcement, RecoveryAnswer, RingAsk
 from quorate.node.membership.paxos.voter_recovery import ASK_INTERVAL_MS
 from quorate.node.membership.plans.driver import LEAVER_PATIENCE_MS
-from quorate.node.messages import Message
 from quorate.node.store import Admin, MembershipChange
 from quorate.node.tombstones.messages import HoldsAsk
 from tests.unit.membership_cluster import MembershipCluster
@@ -65,7 +65,7 @@ def test_a_buckets_change_is_answered_when_all_in_reach_know_it(late_ms: int) ->
     cluster = MembershipCluster(3)
     transmit = cluster.transmit
 
-    def slow(sender: int, target: int, message: Message) -> None:
+    def slow(sender: int, target: int, message: PeerMessage) -> None:
         if target == 3 and isinstance(message, Announcement):
             cluster.world.at(late_ms, lambda: transmit(sender, target, message))
         else:
@@ -84,7 +84,7 @@ def test_a_buckets_change_waits_for_nobody_for_long() -> None:
     cluster = MembershipCluster(3)
     transmit = cluster.transmit
 
-    def deaf(sender: int, target: int, message: Message) -> None:
+    def deaf(sender: int, target: int, message: PeerMessage) -> None:
         if target != 3 or isinstance(message, StandingAsk):
             transmit(sender, target, message)
 
@@ -157,7 +157,7 @@ def test_who_abstains_votes_when_all_are_quiet_at_one_time_and_not_by_turns() ->
     transmit = cluster.transmit
     counting = 0
 
-    def told(sender: int, target: int, message: Message) -> None:
+    def told(sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, RecoveryAnswer) and sender == counting:
             message = msgspec.structs.replace(message, quiet=False)
         transmit(sender, target, message)
@@ -180,9 +180,9 @@ def test_a_leaver_ends_when_its_successors_have_what_it_holds_or_nobody_takes_it
     cluster = MembershipCluster(4)
     cluster.stock()
     transmit = cluster.transmit
-    held: list[tuple[int, int, Message]] = []
+    held: list[tuple[int, int, PeerMessage]] = []
 
-    def holding(sender: int, target: int, message: Message) -> None:
+    def holding(sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, HoldsAsk):
             held.append((sender, target, message))
         else:

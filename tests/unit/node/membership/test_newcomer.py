@@ -12,8 +12,8 @@ from quorate.dynamo.gossip.gossip import GossipDigest, GossipStates, GossipSyn
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.repair.messages import TreeRoots
 from quorate.dynamo.ring.transition import Stage
+from quorate.net.messages import PeerMessage
 from quorate.node.membership.plans.bootstrap import FILLED_KEY
-from quorate.node.messages import Message
 from quorate.node.store import Admin, MembershipChange
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
@@ -112,7 +112,7 @@ def test_what_a_wiped_newcomer_had_said_does_not_move_the_plan_on() -> None:
     transmit = cluster.transmit
     blocked = (GossipSyn, GossipDigest, GossipStates, TreeRoots)
 
-    def without_news(sender: int, target: int, message: Message) -> None:
+    def without_news(sender: int, target: int, message: PeerMessage) -> None:
         """It is not filled, and gossip does not tell so: others pass on what it said before."""
         if not (4 in (sender, target) and isinstance(message, blocked)):
             transmit(sender, target, message)

@@ -7,9 +7,9 @@ import pytest
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
 from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.net.messages import PeerMessage
 from quorate.node.membership.paxos.decisions import Change, Decided
 from quorate.node.membership.paxos.protocol import Accept, Announcement, Assent, Prepare, Promise, Refusal
-from quorate.node.messages import Message
 from quorate.node.store import Admin, MembershipChange
 from tests.unit.membership_cluster import MembershipCluster
 
@@ -83,7 +83,7 @@ def kill_after(cluster: MembershipCluster, number: int, messages: int) -> None:
     transmit = cluster.transmit
     left = messages
 
-    def counting(sender: int, target: int, message: Message) -> None:
+    def counting(sender: int, target: int, message: PeerMessage) -> None:
         nonlocal left
         if not cluster.ports[sender].alive:
             return
@@ -156,7 +156,7 @@ def deaf_and_once_only(monkeypatch: pytest.MonkeyPatch, cluster: MembershipClust
 
         genuine(checked, done)
 
-    def without_assents(sender: int, target: int, message: Message) -> None:
+    def without_assents(sender: int, target: int, message: PeerMessage) -> None:
         if not (target == 1 and isinstance(message, Assent)):
             transmit(sender, target, message)
 
@@ -229,9 +229,9 @@ def test_a_change_that_was_decided_and_changed_again_is_not_made_once_more(monke
     make the first change once more would undo the later one (found by the simulator)."""
     cluster = MembershipCluster(3)
     transmit = cluster.transmit
-    deaf_to: tuple[type[Message], ...] = (Assent,)
+    deaf_to: tuple[type[PeerMessage], ...] = (Assent,)
 
-    def without_rings(sender: int, target: int, message: Message) -> None:
+    def without_rings(sender: int, target: int, message: PeerMessage) -> None:
         if not (target == 1 and isinstance(message, deaf_to)):
             transmit(sender, target, message)
 

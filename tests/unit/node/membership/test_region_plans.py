@@ -13,10 +13,10 @@ from quorate.dynamo.repair.messages import LeafKeysReply
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.regions import owners_by_region
 from quorate.dynamo.ring.transition import Stage
+from quorate.net.messages import PeerMessage
 from quorate.node.membership.plans.bootstrap import FIRST_AWAITED_MS
 from quorate.node.membership.plans.plan import plan_join, plan_leave, plan_rename, plan_replace, start
 from quorate.node.membership.service import LINGER_MAX_MS
-from quorate.node.messages import Message
 from quorate.node.regions.messages import FarWrite
 from quorate.node.store import MembershipChange
 from quorate.node.tombstones.messages import HoldsAsk
@@ -67,7 +67,7 @@ def test_what_a_new_region_is_given_crosses_the_long_line_once() -> None:
     near: list[bytes] = []
 
     class Watched(MembershipCluster):
-        def transmit(self, sender: int, target: int, message: Message) -> None:
+        def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
             if isinstance(message, LeafKeysReply):
                 within = self.own[sender].region == self.own[target].region
                 (near if within else far).extend(key for key, _ in message.records)
@@ -103,7 +103,7 @@ def test_a_region_that_left_hands_over_its_last_writes_when_others_can_be_reache
     lost = (FarWrite, HoldsAsk, Write)
 
     class Slow(MembershipCluster):
-        def transmit(self, sender: int, target: int, message: Message) -> None:
+        def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
             if self.own[sender].region == self.own[target].region or not isinstance(message, lost):
                 super().transmit(sender, target, message)
 

@@ -10,10 +10,9 @@ from quorate.base.ports import Space
 from quorate.dynamo.gossip.gossip import ROUND_INTERVAL_MS
 from quorate.dynamo.repair.messages import TreeRoots
 from quorate.dynamo.ring.transition import Stage
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import run
 from quorate.node.membership.paxos.protocol import Accept, Announcement, Prepare
-from quorate.node.messages import Message
 from quorate.node.store import Admin, MembershipChange
 from quorate.node.tombstones.messages import HoldsAsk, HoldsReply
 from tests.unit.membership_cluster import KEYS, MembershipCluster
@@ -25,7 +24,7 @@ def test_gossip_brings_a_ring_that_nobody_announced() -> None:
     transmit = cluster.transmit
     asked: list[int] = []
 
-    def lossy(sender: int, target: int, message: Message) -> None:
+    def lossy(sender: int, target: int, message: PeerMessage) -> None:
         if type(message).__name__ == "RingAsk":
             asked.append(sender)
         if target == 5 and (
@@ -91,9 +90,9 @@ def test_what_is_left_over_from_one_plan_stays_during_the_next() -> None:
     cluster.stock()
     cluster.wait_to_join(4)
     transmit = cluster.transmit
-    lost: list[type[Message]] = [HoldsAsk]
+    lost: list[type[PeerMessage]] = [HoldsAsk]
 
-    def losing(sender: int, target: int, message: Message) -> None:
+    def losing(sender: int, target: int, message: PeerMessage) -> None:
         if type(message) not in lost:
             transmit(sender, target, message)
 

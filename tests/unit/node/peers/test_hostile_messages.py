@@ -15,14 +15,14 @@ from quorate.dynamo.quorum.messages import ForwardPut, HintedRead, HintedWrite, 
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.repair.messages import LeafKeys
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import run
 from quorate.node.crdt.changes import ADD, ASSIGN, RAISE, Change
 from quorate.node.crdt.elements import COUNTER, EXPIRY, HASH, SET, SORTED_SET, score_of
 from quorate.node.listing.messages import Scan, ScanPosition
 from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.membership.paxos.protocol import Accept, Announcement, Ballot, Prepare, RingValue
-from quorate.node.messages import Message
+from quorate.node.messages import CODEC
 from quorate.node.peers.messages import Introduction, StoreState
 from quorate.node.store import KeysPage, KeysRequest
 from quorate.node.tombstones.messages import HoldsAsk
@@ -51,7 +51,7 @@ IMPOSSIBLE = (
     Change(ASSIGN, b"", b""),
 )
 
-CORPUS: list[Message] = [
+CORPUS: list[PeerMessage] = [
     Write(1, 1_000, 1, b"\xff\xff\x01bk", GOOD, 0),
     Write(1, 1_000, 1, b"\x00\x01", GOOD, 0),
     HintedRead(1, 1_000, 1, [2**40], KEY, True),
@@ -75,11 +75,11 @@ CORPUS: list[Message] = [
 
 @pytest.mark.sample(10)
 @pytest.mark.parametrize("message", CORPUS, ids=lambda message: type(message).__name__)
-def test_what_no_node_sends_costs_the_connection_and_nothing_else(message: Message) -> None:
+def test_what_no_node_sends_costs_the_connection_and_nothing_else(message: PeerMessage) -> None:
     cluster = SmallCluster()
     encoded = msgspec.msgpack.encode(message)
     with pytest.raises((PeerError, msgspec.ValidationError)):
-        cluster.nodes[1].on_message(2, msgspec.msgpack.decode(encoded, type=Message), 0.0)
+        cluster.nodes[1].on_message(2, msgspec.msgpack.decode(encoded, type=CODEC.union), 0.0)
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
     cluster.kill(1)
     cluster.come_back(1)

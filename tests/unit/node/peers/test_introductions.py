@@ -6,7 +6,7 @@ import pytest
 
 from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.quorum.requests import PutResult
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
 from quorate.node.peers.messages import Introduction, IntroductionReply
 from tests.unit.small_cluster import SmallCluster
 
@@ -21,7 +21,7 @@ def usable(cluster: SmallCluster, number: int) -> dict[int, bool]:
 
 
 @pytest.mark.parametrize("lost", [Introduction, IntroductionReply])
-def test_a_peer_is_used_only_after_introductions_and_a_lost_one_is_repeated(lost: type[Message]) -> None:
+def test_a_peer_is_used_only_after_introductions_and_a_lost_one_is_repeated(lost: type[PeerMessage]) -> None:
     cluster = SmallCluster()
     cluster.kill(3)
     transmit = cluster.transmit

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from quorate.dynamo.quorum.messages import ReadReply
 from quorate.dynamo.quorum.requests import PutResult
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
 from tests.unit.small_cluster import SmallCluster
 
 ONE_WAY_MS = 100
 
 
 class Repeating(SmallCluster):
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         super().transmit(sender, target, message)
         if isinstance(message, ReadReply) and not message.body:
             self.world.at(1, lambda: SmallCluster.transmit(self, sender, target, message))

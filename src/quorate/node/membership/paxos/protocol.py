@@ -41,6 +41,7 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.base.limits import FRAME_BYTES_MAX, MEMBERS_MAX, MIB
 from quorate.base.ranges import NUMBER_MAX, Count, Hash, Number, Small, Text
+from quorate.net.messages import PeerMessage
 
 RING_BYTES_MAX: Final = 4 * MIB
 """Of an encoded ring. 1,024 members and 16,384 partitions, before and after, take well under one."""
@@ -52,7 +53,7 @@ assert 3 * RING_BYTES_MAX < FRAME_BYTES_MAX
 
 
 class _Value(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """What messages are made of. Messages themselves have a tag (see `node.messages`, of whose union they are)."""
+    """Base class of the values inside the messages below."""
 
 
 class RingId(_Value, frozen=True):
@@ -105,7 +106,7 @@ class Accepted(_Value, frozen=True):
     value: RingValue
 
 
-class Prepare(_Value, frozen=True, tag=30):
+class Prepare(PeerMessage, frozen=True, tag=30):
     """Promise to take part in nothing below `ballot`, and tell what you accepted so far.
 
     `catch_up` is the ring `base` itself, for a voter that said it was behind: then one message brings both, and no
@@ -117,7 +118,7 @@ class Prepare(_Value, frozen=True, tag=30):
     catch_up: RingValue | None = None
 
 
-class Accept(_Value, frozen=True, tag=31):
+class Accept(PeerMessage, frozen=True, tag=31):
     """Vote for `value` as what follows `base`."""
 
     base: RingId
@@ -126,13 +127,13 @@ class Accept(_Value, frozen=True, tag=31):
     catch_up: RingValue | None = None
 
 
-class Promise(_Value, frozen=True, tag=32):
+class Promise(PeerMessage, frozen=True, tag=32):
     base: RingId
     ballot: Ballot
     accepted: Accepted | None
 
 
-class Assent(_Value, frozen=True, tag=33):
+class Assent(PeerMessage, frozen=True, tag=33):
     """The vote that was asked for, durable."""
 
     base: RingId
@@ -154,7 +155,7 @@ class Reason(IntEnum):
     """It knows another ring of the same position (`node.membership.paxos.forks`)."""
 
 
-class Refusal(_Value, frozen=True, tag=34):
+class Refusal(PeerMessage, frozen=True, tag=34):
     base: RingId
     ballot: Ballot
     reason: Small
@@ -162,13 +163,13 @@ class Refusal(_Value, frozen=True, tag=34):
     ring: RingValue | None = None
 
 
-class Announcement(_Value, frozen=True, tag=35):
+class Announcement(PeerMessage, frozen=True, tag=35):
     """`ring` was decided (or forced)."""
 
     ring: RingValue
 
 
-class RecoveryQuestion(_Value, frozen=True, tag=36):
+class RecoveryQuestion(PeerMessage, frozen=True, tag=36):
     """Asked by a voter that lost its memory: could anything that follows `base` have been decided?
 
     `nonce` is fresh for each recovery: an answer to an earlier incarnation's question proves nothing about the next
@@ -179,7 +180,7 @@ class RecoveryQuestion(_Value, frozen=True, tag=36):
     nonce: Hash
 
 
-class RecoveryAnswer(_Value, frozen=True, tag=37):
+class RecoveryAnswer(PeerMessage, frozen=True, tag=37):
     base: RingId
     nonce: Hash
     blank: bool
@@ -195,7 +196,7 @@ class RecoveryAnswer(_Value, frozen=True, tag=37):
     """The highest ballot that the answerer took part in, upon `base`: not to be used again."""
 
 
-class RingAsk(_Value, frozen=True, tag=38):
+class RingAsk(PeerMessage, frozen=True, tag=38):
     """Send me your ring (an `Announcement`) if it is newer than this one, or another one of the same version."""
 
     forced: Count
@@ -205,8 +206,6 @@ class RingAsk(_Value, frozen=True, tag=38):
 
 
 Reply = Promise | Assent | Refusal
-RingMessage = Prepare | Accept | Reply | Announcement | RecoveryQuestion | RecoveryAnswer | RingAsk
-"""All that members send each other about the ring."""
 
 
 def majority(voters: Sequence[int]) -> int:

@@ -1,0 +1,47 @@
+"""The ring that this node uses, and what the node does when a peer uses another version of it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from quorate.dynamo.ring.view import ClusterView
+
+
+class Versioned(Protocol):
+    """A request that carries its sender's ring version."""
+
+    @property
+    def ring_version(self) -> int: ...
+
+
+class LocalRing:
+    """A ring that never changes. `node.membership.current_ring.CurrentRing` extends it with membership changes."""
+
+    def __init__(self, view: ClusterView) -> None:
+        self.view = view
+
+    @property
+    def position(self) -> tuple[int, int]:
+        """Orders rings: the number of forced changes so far, then the version."""
+        return 0, self.view.version
+
+    @property
+    def why_not_serving(self) -> str:
+        """The error for clients while `view.serves` is false."""
+        return "this node is not serving yet"
+
+    def admits(self, member: int, message: Versioned, age_ms: float) -> bool | None:
+        """Decide on a request whose ring version differs from this node's.
+
+        False: reject it as stale. None: do not answer now. The request may be delivered again under a newer ring.
+        """
+        return False
+
+    def when_newer(self, version: int, go_on: Callable[[], None]) -> None:
+        """Call `go_on` once this node uses a ring newer than `version`. For a fixed ring, that may be never."""
+        if self.view.version > version:
+            go_on()
+
+    def ask(self, member: int, wanted: int = 0) -> None:
+        """Request the newer ring that `member` has. A fixed ring has no use for it."""
