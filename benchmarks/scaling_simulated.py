@@ -25,8 +25,8 @@ from tests.unit.small_cluster import SmallCluster
 
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, Write
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.net.messages import PeerMessage
 from quorate.node.batches.messages import ReadBatch, WriteBatch
-from quorate.node.messages import Message
 
 BUCKET = b"b"
 IN_FLIGHT_PER_NODE = 8
@@ -55,7 +55,7 @@ class CountedCluster(SmallCluster):
         self.coordinated.clear()
         self.replica_work.clear()
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         super().transmit(sender, target, message)
         self.sent.pop()  # A transcript of all messages would be most of the memory.
         if isinstance(message, WORK):

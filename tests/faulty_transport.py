@@ -13,14 +13,14 @@ from typing import Protocol
 from quorate.base.ports import Scheduler, Transport
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import Departed
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
 
 DELAYED_MESSAGES_MAX = 65_536
 """Messages held back at the same time; above this they are lost."""
 
 
 class Faults(Protocol):
-    def delay_ms(self, member: int, message: Message) -> float | None:
+    def delay_ms(self, member: int, message: PeerMessage) -> float | None:
         """How long to hold `message` for `member` back: 0 not at all, None for ever (it is lost)."""
         ...
 
@@ -34,7 +34,7 @@ class FaultyTransport:
         self._faults = faults
         self._delayed = 0
 
-    def send(self, member: int, message: Message) -> bool:
+    def send(self, member: int, message: PeerMessage) -> bool:
         if not self._inner.connected(member):
             return False
         delay_ms = self._faults.delay_ms(member, message)

@@ -9,8 +9,8 @@ from heapq import heappop, heappush
 
 from quorate.dynamo.ring.ring import Member
 from quorate.net.handshake import Credentials, Identity
+from quorate.net.messages import PeerMessage
 from quorate.node.membership.messages import Candidacy, CandidacyReply
-from quorate.node.messages import Message
 
 CLUSTER_ID = "c1" * 16
 SECRET = b"a long and random cluster secret"
@@ -103,7 +103,7 @@ class RecordingHandler:
 
     def __init__(self) -> None:
         self.events: list[tuple[str, int]] = []
-        self.messages: list[tuple[int, Message]] = []
+        self.messages: list[tuple[int, PeerMessage]] = []
         self.ages_ms: list[float] = []
         self.candidacies: list[Candidacy] = []
         self.removals: list[str] = []
@@ -117,12 +117,12 @@ class RecordingHandler:
         """Do peers answer when they are asked whether they are there?"""
         self.answer: CandidacyReply | None = None
         """What candidates are answered; None: nothing."""
-        self.react: Callable[[int, Message], None] | None = None
+        self.react: Callable[[int, PeerMessage], None] | None = None
         self.on_connect: Callable[[int], None] | None = None
         self.on_disconnect: Callable[[int], None] | None = None
         self.wake: Callable[[], None] = lambda: None
 
-    def on_message(self, member: int, message: Message, age_ms: float) -> None:
+    def on_message(self, member: int, message: PeerMessage, age_ms: float) -> None:
         self.events.append(("message", member))
         self.messages.append((member, message))
         self.ages_ms.append(age_ms)

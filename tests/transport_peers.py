@@ -20,6 +20,7 @@ from quorate.base.limits import FRAME_BYTES_MAX
 from quorate.dynamo.ring.ring import Member
 from quorate.net.framing import FrameReader, frame_header
 from quorate.net.handshake import Handshake, Role
+from quorate.node.messages import CODEC
 from tests.free_ports import free_ports
 from tests.peer_cluster import RecordingHandler, SeededRng, credentials, make_identity, make_member
 
@@ -39,6 +40,7 @@ class Peer:
             identity=changes.get("identity", make_identity(number)),
             credentials=changes.get("credentials", credentials()),
             tls=changes.get("tls", TLS),
+            codec=CODEC,
             members=changes.get("knows", members),
             handler=self.handler,
             clock=SystemClock(),

@@ -20,7 +20,8 @@ from quorate.base.limits import FRAME_BYTES_MAX, MIB
 from quorate.base.ports import Transport
 from quorate.dynamo.quorum.messages import Read, ReadReply, Write, WriteReply
 from quorate.dynamo.ring.ring import Member
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
+from quorate.node.messages import CODEC
 from tests.faulty_transport import FaultyTransport
 from tests.free_ports import free_ports
 from tests.peer_cluster import RecordingHandler, SeededRng, credentials, make_identity, make_member
@@ -72,6 +73,7 @@ class TcpNetwork:
             identity=make_identity(number),
             credentials=credentials(),
             tls=TLS,
+            codec=CODEC,
             members=[self.members[known] for known in knows or self.members],
             handler=self.handlers[number],
             clock=SystemClock(),
@@ -112,7 +114,7 @@ class TcpNetwork:
 
 
 class _NoFaults:
-    def delay_ms(self, member: int, message: Message) -> float:
+    def delay_ms(self, member: int, message: PeerMessage) -> float:
         return 0.0
 
 
@@ -150,7 +152,7 @@ def reply(number: int) -> WriteReply:
     return WriteReply(number, 0)
 
 
-def received(network: Network, number: int) -> list[tuple[int, Message]]:
+def received(network: Network, number: int) -> list[tuple[int, PeerMessage]]:
     return network.handlers[number].messages
 
 
@@ -177,7 +179,7 @@ def test_nothing_is_sent_without_a_connection(network: Network) -> None:
 
 def test_messages_arrive_in_order_whole_and_from_whom_they_are(network: Network) -> None:
     transports = connect(network, 1, 2, 3)
-    sent: list[Message] = [
+    sent: list[PeerMessage] = [
         Write(1, 900, 3, b"bucket:key", bytes(range(256)) * 40, 1),
         Read(2, 900, 3, b"key", False),
         ReadReply(3, 0, 2**64 - 1, b"x" * 100_000),
@@ -195,8 +197,8 @@ def test_both_directions_work_and_a_handler_may_answer_at_once(network: Network)
     transports = connect(network, 1, 2)
     rounds = 50
 
-    def answer(own: int, other: int) -> Callable[[int, Message], None]:
-        def react(member: int, message: Message) -> None:
+    def answer(own: int, other: int) -> Callable[[int, PeerMessage], None]:
+        def react(member: int, message: PeerMessage) -> None:
             assert member == other and isinstance(message, WriteReply)
             if message.id < rounds:
                 transports[own].send(other, reply(message.id + 1))
@@ -244,7 +246,7 @@ def test_a_message_that_fits_in_no_frame_is_refused_and_harms_nothing(network: N
 def test_a_handler_that_fails_costs_nobody_else_a_message(network: Network) -> None:
     transports = connect(network, 1, 2)
 
-    def fail(member: int, message: Message) -> None:
+    def fail(member: int, message: PeerMessage) -> None:
         raise RuntimeError("a bug of the handler")
 
     network.handlers[2].react = fail
@@ -316,7 +318,7 @@ def test_nothing_is_delivered_after_the_sender_was_removed(network: Network) -> 
     """A handler removes the sender while a frame of many messages is being delivered."""
     transports = connect(network, 1, 2)
 
-    def remove(member: int, message: Message) -> None:
+    def remove(member: int, message: PeerMessage) -> None:
         transports[1].set_members([network.members[1]])
 
     network.handlers[1].react = remove

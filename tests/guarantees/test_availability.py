@@ -16,10 +16,9 @@ from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, Pu
 from quorate.dynamo.ring.buckets import default_properties
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.record_types import Ballot
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.net.requests import AGED_TURNS, TICK_MS
 from quorate.node.membership.messages import Candidacy, StandingAsk, StandingReply
-from quorate.node.messages import Message
 from quorate.node.store import Admin, MembershipChange
 from tests.guarantees.support.links import ABOUT_RINGS
 from tests.unit.membership_cluster import KEYS, MembershipCluster
@@ -181,7 +180,7 @@ def test_slow_replicas_and_shedding_replicas_cost_less_than_a_tenth_more_message
 def _shed(cluster: SmallCluster) -> None:
     transmit = cluster.transmit
 
-    def shed(sender: int, target: int, message: Message) -> None:
+    def shed(sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, WriteReply):
             message = WriteReply(message.id, Status.OVERLOADED)
         transmit(sender, target, message)
@@ -343,7 +342,7 @@ class Busy(MembershipCluster):
         """(node, stage) → requests that it was asked there."""
         super().__init__(3)
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, STEPS_OF_A_JOIN):
             self.steps_taken += 1
         super().transmit(sender, target, message)

@@ -15,8 +15,8 @@ from quorate.dynamo.repair import exchange as exchange_module
 from quorate.dynamo.repair import exchange_responder
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Record, Sibling
+from quorate.net.messages import PeerMessage
 from quorate.node.listing import listing
-from quorate.node.messages import Message
 from quorate.node.store import KeysPage, KeysRequest
 from tests.unit.exchange_cluster import damage, exchange, held, plant, record_of
 from tests.unit.small_cluster import SmallCluster, Wire
@@ -157,7 +157,7 @@ def test_a_record_that_cannot_be_sent_keeps_no_reader_waiting(monkeypatch: pytes
     """More nodes than a frame has room for: then it is read through a node that holds it, and merged."""
     send = Wire.send
 
-    def limited(self: Wire, member: int, message: Message) -> bool:
+    def limited(self: Wire, member: int, message: PeerMessage) -> bool:
         return len(getattr(message, "body", b"")) < MIB and send(self, member, message)
 
     monkeypatch.setattr(Wire, "send", limited)

@@ -88,6 +88,7 @@ async def main():
     transport = TcpTransport(
         identity=make_identity(2), credentials=credentials(), tls=TLS, handler=RecordingHandler(), clock=SystemClock(),
         rng=SeededRng(2),
+        codec=CODEC,
         members=[make_member(1, sys.argv[1]), make_member(2, sys.argv[2])],
         scheduler=LoopScheduler(asyncio.get_running_loop()), bind_address=sys.argv[2])
     await transport.start()

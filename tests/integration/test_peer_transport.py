@@ -17,7 +17,7 @@ from quorate.adapters.transport.tcp import TcpTransport
 from quorate.base.errors import StartupError
 from quorate.base.limits import FRAME_BYTES_MAX, MIB, RECONNECT_DELAY_MAX_MS, RECONNECT_DELAY_MIN_MS
 from quorate.dynamo.quorum.messages import Write, WriteReply
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
 from tests.faulty_transport import FaultyTransport
 from tests.peer_cluster import ManualTime, make_member
 from tests.transport_peers import Peer, members, started
@@ -137,7 +137,7 @@ def test_nagle_is_off_at_both_ends(run: Callable[[Any], None], monkeypatch: pyte
 class Script:
     """Loses odd ids and holds id 100 back."""
 
-    def delay_ms(self, member: int, message: Message) -> float | None:
+    def delay_ms(self, member: int, message: PeerMessage) -> float | None:
         assert isinstance(message, WriteReply)
         if message.id == 100:
             return 40.0

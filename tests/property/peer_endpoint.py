@@ -14,6 +14,7 @@ from quorate.base.limits import FRAME_BYTES_MAX
 from quorate.dynamo.ring.ring import Member
 from quorate.net.framing import FrameReader, frame_header
 from quorate.net.handshake import Handshake, Role
+from quorate.node.messages import CODEC
 from tests.peer_cluster import ManualTime, RecordingHandler, SeededRng, credentials, make_identity, make_member
 
 MEMBERS = {number: make_member(number) for number in (1, 2)}
@@ -83,7 +84,7 @@ class Endpoint:
         handshake = Handshake(
             role, make_identity(1), credentials(), MEMBERS, SeededRng().token_bytes(32), 2 if dialled else None
         )
-        self.connection = PeerConnection(self.owner, handshake, self.handler, self.time, self.time, dialled)
+        self.connection = PeerConnection(self.owner, handshake, self.handler, CODEC, self.time, self.time, dialled)
         self.connection.connection_made(self.socket)
 
     def receive(self, data: bytes) -> None:

@@ -28,12 +28,12 @@ from quorate.dynamo.quorum.messages import Read, ReadReply, Write, WriteReply
 from quorate.net.codec import encode_messages
 from quorate.net.framing import FrameReader
 from quorate.net.handshake import Handshake, HandshakeRefused, Role
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
 from tests.peer_cluster import credentials, make_identity
 from tests.property.peer_endpoint import MEMBERS, Endpoint, dialing_peer, frame, mutations
 from tests.sampling import examples
 
-MESSAGES: list[Message] = [
+MESSAGES: list[PeerMessage] = [
     Write(1, 1000, 1, b"default:key", b"value" * 20, 0),
     WriteReply(2, 0),
     Read(3, 1000, 1, b"default:key", True),
@@ -127,7 +127,7 @@ def test_mutated_messages_from_a_known_peer(data: bytes, cut: int) -> None:
 
 @examples(25)
 @given(st.lists(st.sampled_from(MESSAGES), max_size=8), st.integers(1, 50))
-def test_valid_messages_arrive_however_they_are_cut(batch: list[Message], cut: int) -> None:
+def test_valid_messages_arrive_however_they_are_cut(batch: list[PeerMessage], cut: int) -> None:
     endpoint, data = authenticated(), frame(encode_messages(batch)) * 2
     for at in range(0, len(data), cut):
         endpoint.receive(data[at : at + cut])

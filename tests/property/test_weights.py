@@ -11,10 +11,11 @@ from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.record import Context, Sibling
 from quorate.dynamo.versions.record_types import Ballot
-from quorate.net.codec import encode_messages, weigh
+from quorate.net.codec import encode_messages
+from quorate.net.messages import PeerMessage
 from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.node.crdt.messages import PartialWrite
-from quorate.node.messages import Message
+from quorate.node.messages import CODEC
 from tests.sampling import examples
 
 MOST = (1 << 64) - 1
@@ -28,7 +29,7 @@ TYPE = "t" * CONTENT_TYPE_BYTES_MAX
 def test_no_message_takes_more_than_it_weighs(value: bytes, entries: int, siblings: int) -> None:
     context = Context({ACTOR_MAX - number: MOST for number in range(entries)}, MOST)
     sibling = Sibling(ACTOR_MAX, MOST, MOST, value, TYPE, MOST, MOST, MOST)
-    messages: list[Message] = [
+    messages: list[PeerMessage] = [
         Write(MOST, MOST, MOST, KEY, value, MOST, MOST),
         PartialWrite(MOST, MOST, MOST, KEY, ((MOST, MOST, value),) * 2 * siblings, MOST, MOST, MOST),
         HintedWrite(MOST, MOST, MOST, MOST, KEY, value, MOST),
@@ -39,4 +40,4 @@ def test_no_message_takes_more_than_it_weighs(value: bytes, entries: int, siblin
         ForwardReply(MOST, GetResult(context, [sibling] * siblings)),
     ]
     for message in messages:
-        assert weigh(message) >= len(encode_messages([message]))
+        assert CODEC.weigh(message) >= len(encode_messages([message]))

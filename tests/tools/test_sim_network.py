@@ -9,8 +9,8 @@ import pytest
 
 from quorate.base.limits import PEER_PING_INTERVAL_MS, PEER_SILENCE_TIMEOUT_MS
 from quorate.dynamo.ring.transition import Departed
+from quorate.net.messages import PeerMessage
 from quorate.node.membership.messages import Candidacy, CandidacyReply
-from quorate.node.messages import Message
 from quorate.node.reports.messages import StatusRequest
 from quorate_testing.sim.clocks import MachineClock
 from quorate_testing.sim.layout import Layout, make_ring
@@ -33,7 +33,7 @@ class Listener:
         self.times_us: list[int] = []
         self.links: list[str] = []
 
-    def on_message(self, member: int, message: Message, age_ms: float) -> None:
+    def on_message(self, member: int, message: PeerMessage, age_ms: float) -> None:
         assert isinstance(message, StatusRequest)
         self.heard.append(message.id)
         self.ages_ms.append(age_ms)

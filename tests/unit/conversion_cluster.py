@@ -6,9 +6,9 @@ from typing import Any
 
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
+from quorate.net.messages import PeerMessage
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import COUNTER
-from quorate.node.messages import Message
 from quorate.node.store import Admin
 from quorate.node.tombstones.messages import HoldsAsk
 from tests.unit.membership_cluster import MembershipCluster
@@ -18,7 +18,7 @@ class ConversionCluster(MembershipCluster):
     stalled = False
     """True: no member can finish its walk."""
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         if not (self.stalled and isinstance(message, HoldsAsk)):
             super().transmit(sender, target, message)
 

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any
 
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.net.messages import PeerMessage
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import SORTED_SET, score_of
-from quorate.node.messages import Message
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.paged_cluster import client
 
@@ -50,7 +50,7 @@ def forget(cluster: MembershipCluster, node: int) -> None:
     assert cluster.bodies(b"k")[node - 1] is None
 
 
-def intercept(cluster: MembershipCluster, passes: Callable[[int, Message], bool]) -> None:
+def intercept(cluster: MembershipCluster, passes: Callable[[int, PeerMessage], bool]) -> None:
     """`passes` gets the sender and each message."""
     transmit = cluster.transmit
     cluster.transmit = lambda sender, target, one: transmit(sender, target, one) if passes(sender, one) else None

@@ -16,8 +16,8 @@ from quorate.dynamo.repair.messages import LeafKeys, LeafKeysReply, TreeRoots, T
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling, decode_record, encode_record
+from quorate.net.messages import PeerMessage
 from quorate.net.waits import run
-from quorate.node.messages import Message
 from quorate.storage.envelope import digest_of, pack, unpack
 from tests.unit.small_cluster import SmallCluster
 
@@ -102,7 +102,7 @@ def sent(cluster: SmallCluster, *kinds: type) -> list[Any]:
     return [message for _, _, message in cluster.sent if isinstance(message, kinds)]
 
 
-def weight(messages: list[Message]) -> int:
+def weight(messages: list[PeerMessage]) -> int:
     from quorate.net.codec import encode_messages
 
     return sum(len(encode_messages([message])) for message in messages)

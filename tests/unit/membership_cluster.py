@@ -15,10 +15,10 @@ from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.metadata import of_value
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import Stage, StagedRing
+from quorate.net.messages import PeerMessage
 from quorate.node.membership.messages import Candidacy, CandidacyReply, StandingReply
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.plans.driver import UNASKED
-from quorate.node.messages import Message
 from quorate.node.store import Admin, MembershipChange
 from tests.unit.small_cluster import SmallCluster, member
 from tests.unit.tree_twin import differing, digests_in
@@ -40,7 +40,7 @@ class MembershipCluster(SmallCluster):
         """Candidates by id; their numbers are not known yet."""
         self.refused: dict[str, str] = {}
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         if self.in_haste or not isinstance(message, StandingReply) or message.id != UNASKED:
             super().transmit(sender, target, message)
 

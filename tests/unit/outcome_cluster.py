@@ -8,7 +8,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import Context
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
 from tests.unit.cluster_client import session_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import command
@@ -28,7 +28,7 @@ class OutcomeCluster(MembershipCluster):
         self.world.run(3_000)
         self.replicas, self.others = self.preference_list(KEY)
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         if target not in self.deaf and not (isinstance(message, self.lost[0]) and target in self.lost[1]):
             super().transmit(sender, target, message)
 

@@ -9,11 +9,11 @@ from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record_types import Ballot
+from quorate.net.messages import PeerMessage
 from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.node.consensus.register_store import RegisterStore
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import COUNTER
-from quorate.node.messages import Message
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster
@@ -30,7 +30,7 @@ class LossyCluster(SmallCluster):
         properties = BucketProperties(n=size, r=size // 2 + 1, w=size // 2 + 1, conflicts="none", strict=True, **more)
         super().__init__(size, defaults=properties)
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         lost = isinstance(message, RegisterAccept) and (sender in self.silent or target in self.deaf)
         if isinstance(message, RegisterAsk | RegisterAccept | RegisterReply):
             lost = lost or not {sender, target} <= self.heard

@@ -24,16 +24,17 @@ from quorate.dynamo.ring.transition import Departed, StagedRing, staged
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Context
 from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS
+from quorate.net.messages import PeerMessage
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.plans.succession import hosts_of
 from quorate.node.membership.secrets import ClusterSecret
-from quorate.node.messages import Message
+from quorate.node.messages import CODEC
 from quorate.node.node import Node
 from quorate.storage.envelope import unpack
 from tests.unit.small_machine import DictEngine, Ports, World
 
 _wire = msgspec.msgpack.Encoder()
-_unwire = msgspec.msgpack.Decoder(Message)
+_unwire = msgspec.msgpack.Decoder(CODEC.union)
 
 
 RECONNECT_MS = 500
@@ -53,7 +54,7 @@ class Wire:
         self.departed: list[int] = []
         self.lingering: list[int] = []
 
-    def send(self, member: int, message: Message) -> bool:
+    def send(self, member: int, message: PeerMessage) -> bool:
         if not self.connected(member):
             return False
         self._cluster.transmit(self._number, member, message)
@@ -130,7 +131,7 @@ class SmallCluster:
         """(listener, speaker) → when the latest message came."""
         self.talking: set[int] = set()
         """Members that are heard all the time, whatever becomes of their answers."""
-        self.sent: list[tuple[int, int, Message]] = []
+        self.sent: list[tuple[int, int, PeerMessage]] = []
         self.frames: defaultdict[tuple[int, int, str], int] = defaultdict(int)
         """(member, peer, "sent" or "received") → messages since the member's process began."""
         self.waiting_bytes: dict[tuple[int, int], int] = {}
@@ -305,7 +306,7 @@ class SmallCluster:
             return False
         return self.ports[other].alive
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         self.sent.append((sender, target, message))
         self.frames[sender, target, "sent"] += 1
         raw = _wire.encode(message)

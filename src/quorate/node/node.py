@@ -59,8 +59,8 @@ from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import StagedRing
 from quorate.dynamo.versions.record_types import Record
 from quorate.net.dispatch import Handler
+from quorate.net.messages import PeerMessage
 from quorate.net.waits import run
-from quorate.node import messages
 from quorate.node.buckets.dropped_buckets import DroppedBuckets
 from quorate.node.buckets.vacant_buckets import VacantBuckets
 from quorate.node.consensus.acceptor import Acceptor
@@ -148,7 +148,7 @@ class Node:
         self.load = load = Load(ports, peers)
         self.storage = storage = NodeStorage(ports, read_only_mode, view, load.background, self.on_disk_failed)
         self.bootstrap = bootstrap = Bootstrap(ports, view, peers, storage)
-        self.on_message: Callable[[int, messages.Message, float], None] = peers.dispatch.deliver
+        self.on_message: Callable[[int, PeerMessage, float], None] = peers.dispatch.deliver
         """`PeerHandler.on_message`, without a step in between."""
         rings.on_message = self.on_message
         self.incarnations = Incarnations(ports, view, peers, rings, storage, bootstrap, self.on_disk_failed)

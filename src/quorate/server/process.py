@@ -58,6 +58,7 @@ from quorate.dynamo.ring.ring import Member
 from quorate.net.handshake import Identity as PeerIdentity
 from quorate.node.disk_space import follow_room
 from quorate.node.membership.plans.losses import listed
+from quorate.node.messages import CODEC
 from quorate.node.node import Node
 from quorate.server.backups.service import BackupService
 from quorate.server.cluster.cluster_secrets import SecretsInUse, credentials_of
@@ -487,6 +488,7 @@ class NodeProcess:
             identity=PeerIdentity(identity.cluster_id, identity.number, identity.node_id, identity.name),
             credentials=credentials_of(of_value(cluster.founding()).secrets),
             tls=self._peer_certificate.tls,
+            codec=CODEC,
             members=cluster.ring.members,
             clock=clock,
             rng=rng,

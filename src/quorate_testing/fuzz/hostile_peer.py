@@ -18,10 +18,9 @@ import msgspec
 from msgspec import inspect
 
 from quorate.base.errors import PeerError
-from quorate.dynamo.gossip.gather import ANSWERS
 from quorate.dynamo.quorum.requests import GetRequest, PutRequest
-from quorate.net.codec import decode_messages
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
+from quorate.node.messages import CODEC
 from quorate_testing.fuzz.faults import Faults
 from quorate_testing.fuzz.peer_values import BELIEVED, PeerValues
 from quorate_testing.fuzz.typed_values import TypedValues
@@ -47,7 +46,7 @@ _plain: Final = msgspec.msgpack.Decoder().decode
 
 def message_kinds() -> dict[int, inspect.StructType]:
     """Tag → type, of all messages between nodes."""
-    union = inspect.type_info(Message)
+    union = inspect.type_info(CODEC.union)
     assert isinstance(union, inspect.UnionType)
     return {kind.tag: kind for kind in union.types if isinstance(kind, inspect.StructType) and type(kind.tag) is int}
 
@@ -96,10 +95,10 @@ class HostilePeer:
         if self._checks >= LIFE_CHECKS:
             self._begin_life()
 
-    def _watch(self, source: int, target: int, message: Message) -> None:
+    def _watch(self, source: int, target: int, message: PeerMessage) -> None:
         plain = _plain(_encode(message))
         self._seen.append(plain)
-        if type(message) in ANSWERS:
+        if message.replies:
             self._meant.asked.setdefault(source, deque(maxlen=16)).append(plain[1])
 
     def _work(self) -> None:
@@ -142,7 +141,7 @@ class HostilePeer:
     def _deliver(self, victim: Any, frame: bytes) -> None:
         """As `adapters.transport.connection` does."""
         try:
-            for decoded in decode_messages(frame):
+            for decoded in CODEC.decode(frame):
                 victim.on_message(self._meant.source, decoded, 0.1)
         except PeerError:
             self.refused += 1

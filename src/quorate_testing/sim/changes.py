@@ -26,7 +26,7 @@ from quorate.dynamo.hints.hint import split_hint_key
 from quorate.dynamo.ring.metadata import voters
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import StagedRing, Transition
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
 from quorate.node.node import Node
 from quorate.node.store import Admin, MembershipChange, Remedy
 from quorate_testing.sim.candidates import Candidates, region_plan
@@ -473,7 +473,7 @@ class Changes:
         """Strike the sender, or the receiver, of this many messages of this type from now."""
         left = times
 
-        def on_deliver(source: int, target: int, message: Message) -> None:
+        def on_deliver(source: int, target: int, message: PeerMessage) -> None:
             nonlocal left
             if type(message).__name__ != name:
                 return

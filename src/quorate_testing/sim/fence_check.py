@@ -10,9 +10,8 @@ from __future__ import annotations
 
 from quorate.base.errors import StorageError
 from quorate.dynamo.quorum.messages import WriteReply
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.node.batches.messages import WriteBatch, WriteBatchReply
-from quorate.node.messages import Message
 from quorate_testing.sim.cluster import Cluster, Machine
 from quorate_testing.sim.history import Violation
 
@@ -60,7 +59,7 @@ class FenceCheck:
 
         self._cluster.loop.at(since_us + FENCED_WITHIN_MS * 1000, look)
 
-    def _on_sent(self, member: int, message: Message) -> None:
+    def _on_sent(self, member: int, message: PeerMessage) -> None:
         if isinstance(message, WriteBatch):
             self._batch_sizes[message.id] = len(message.writes)
         if not isinstance(message, WriteReply | WriteBatchReply) or message.status != Status.OK:

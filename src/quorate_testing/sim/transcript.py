@@ -19,8 +19,8 @@ from quorate.base.keyspace import split_name
 from quorate.base.ports import Space
 from quorate.dynamo.hints.hint import split_hint_key
 from quorate.dynamo.quorum.requests import GetRequest, PutRequest
-from quorate.net.codec import decode_messages
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
+from quorate.node.messages import CODEC
 from quorate_testing.sim.bucket_generations.run import BucketSimulation
 from quorate_testing.sim.mixed.run import MixedSimulation
 from quorate_testing.sim.mutants.registry import planted
@@ -132,7 +132,7 @@ class Transcript:
 
     def _frame(self, time_us: int, target: int, kind: int, frame: bytes, line: Callable[[], str]) -> None:
         ends, _, _ = line().partition("  ")
-        messages = decode_messages(frame)
+        messages = CODEC.decode(frame)
         if self._keys:
             source = int(ends.split(" ")[0][1:])
             messages = [message for message in messages if self._concerns(message, source, target)]
@@ -140,7 +140,7 @@ class Transcript:
             lost = "LOST " if kind == KIND_LOST else ""
             self._tell(time_us, f"{ends}  {lost}{'  '.join(describe_message(message) for message in messages)}")
 
-    def _concerns(self, message: Message, source: int, target: int) -> bool:
+    def _concerns(self, message: PeerMessage, source: int, target: int) -> bool:
         """Is it about the key, or the reply to what was?"""
         request = getattr(message, "request", None)
         if isinstance(request, GetRequest | PutRequest):

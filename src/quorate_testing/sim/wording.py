@@ -19,7 +19,7 @@ from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, Pu
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Context, Sibling, VersionVector
 from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.node.consensus.registers import decode_register
 from quorate.node.crdt.changes import (
     ADD,
@@ -43,7 +43,6 @@ from quorate.node.crdt.changes import (
     WITHDRAW,
     Change,
 )
-from quorate.node.messages import Message
 from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
 
 FIELD_LENGTH_MAX = 60
@@ -116,7 +115,7 @@ def describe_result(result: GetResult | PutResult | KeysPage | ExpiryResult | Fa
     return f"{'UNKNOWN' if result.kind == 'unknown' else f'NOT DONE, {result.kind}'}: {result.message}{missing}"
 
 
-def describe_message(message: Message) -> str:
+def describe_message(message: PeerMessage) -> str:
     """One message of a frame: its type, id and key first, then its status and what it carries."""
     parts: list[str] = [type(message).__name__]
     parts += [f"#{message.id % ID_DIGITS}"] if hasattr(message, "id") else []

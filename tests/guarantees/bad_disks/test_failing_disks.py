@@ -21,9 +21,9 @@ from quorate.base.failure import Failure
 from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.quorum.requests import PutResult
+from quorate.net.messages import PeerMessage
 from quorate.node.batches.messages import WriteBatch
 from quorate.node.membership.current_ring import LEDGER_KEY
-from quorate.node.messages import Message
 from quorate.node.node import Node
 from quorate.node.storage import NodeStorage
 from quorate.node.store import Admin
@@ -101,7 +101,7 @@ def test_a_restart_on_a_good_disk_lifts_the_fence() -> None:
 
 
 class FirstMissesWrites(TaggedCluster):
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         if not isinstance(message, Write | WriteBatch) or target != self.first:
             super().transmit(sender, target, message)
 

@@ -37,11 +37,12 @@ from quorate.dynamo.versions.actor import EPOCH_GIVEN_MAX, EPOCH_MASK
 from quorate.dynamo.versions.context import decode_context, encode_context
 from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
 from quorate.net.address import split_address
-from quorate.net.codec import decode_messages, encode_messages
+from quorate.net.codec import encode_messages
 from quorate.net.framing import FrameReader, frame_header
 from quorate.net.handshake import Handshake, Role
 from quorate.node.listing.listing import decode_cursor
 from quorate.node.membership.paxos.protocol import RingValue, value_fault
+from quorate.node.messages import CODEC
 from quorate.node.peers.incarnations import Greeting, encode_greeting
 from quorate.server.cluster.cluster_file import found_cluster, read_cluster_file, write_cluster_file
 from quorate.server.settings.addresses import parse_address
@@ -80,7 +81,7 @@ def read_handshake(body: bytes) -> None:
 
 def read_frames(data: bytes) -> None:
     for _, body in FrameReader(limits.FRAME_BYTES_MAX).frames(data):
-        decode_messages(body)
+        CODEC.decode(body)
 
 
 def read_requests(data: bytes) -> None:
@@ -123,7 +124,7 @@ PARSERS = {
     "frames": Parser(
         read_frames, (PeerError,), frame(encode_messages([Write(1, 1000, 1, KEY, b"v", 0), Read(3, 9, 1, KEY, True)]))
     ),
-    "messages": Parser(decode_messages, (PeerError,), encode_messages([Write(1, 1000, 1, KEY, b"v", 0)])),
+    "messages": Parser(CODEC.decode, (PeerError,), encode_messages([Write(1, 1000, 1, KEY, b"v", 0)])),
     "ring": Parser(read_ring, (PeerError,), RING.body),
     "record": Parser(decode_record, (msgspec.DecodeError,), encode_record(RECORD)),
     "envelope": Parser(lambda stored: unpack(KEY, stored), (DamagedRecord,), seal_record(encode_record(RECORD))),

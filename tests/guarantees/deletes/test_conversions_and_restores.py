@@ -19,10 +19,10 @@ from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.dotted_version_vectors import with_lifetime
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, decode_record, encode_record
 from quorate.dynamo.versions.record_types import Element
+from quorate.net.messages import PeerMessage
 from quorate.node.consensus.registers import CLOCK_ENTRIES_MAX
 from quorate.node.crdt.changes import IF_ABSENT
 from quorate.node.crdt.elements import COUNTER
-from quorate.node.messages import Message
 from quorate.node.pages.layout import is_paged, roots_of
 from quorate.node.pages.page_set import children_in
 from quorate.node.restore.merged_backups import Source
@@ -151,7 +151,7 @@ class SlowWalk(TaggedCluster):
 
     slow = 0
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         if target != self.slow or not isinstance(message, HoldsReply):
             super().transmit(sender, target, message)
 

@@ -13,9 +13,9 @@ from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.net.handshake import NONCE_BYTES, Handshake, HandshakeRefused, Identity, RefusalCode, Role
+from quorate.net.messages import PeerMessage
 from quorate.node.membership.current_ring import HESITATION_MS
 from quorate.node.membership.paxos.protocol import Announcement
-from quorate.node.messages import Message
 from quorate.node.store import MembershipChange
 from tests.guarantees.support.clusters import add_members, configure, read_and_delete
 from tests.peer_cluster import credentials
@@ -76,7 +76,7 @@ def test_a_founder_that_crashes_before_it_has_the_newest_ring_brings_nothing_bac
     cluster = founder_set_back(machine_restarts=False)
     transmit = cluster.transmit
 
-    def without_rings(sender: int, target: int, message: Message) -> None:
+    def without_rings(sender: int, target: int, message: PeerMessage) -> None:
         if target != 1 or not isinstance(message, Announcement):
             transmit(sender, target, message)
 
@@ -210,7 +210,7 @@ def test_a_read_that_resumes_with_its_machine_repairs_no_replica_with_a_deleted_
     delete_half_and_collect(cluster)
     transmit = cluster.transmit
 
-    def late(sender: int, target: int, message: Message) -> None:
+    def late(sender: int, target: int, message: PeerMessage) -> None:
         delay_ms = answer_after_ms if isinstance(message, ReadReply) and target == 3 else 0
         cluster.world.at(delay_ms, lambda: transmit(sender, target, message))
 

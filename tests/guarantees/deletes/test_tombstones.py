@@ -22,8 +22,7 @@ from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.repair.messages import LeafKeysReply
 from quorate.dynamo.versions.dotted_version_vectors import live_siblings
 from quorate.dynamo.versions.record import decode_record
-from quorate.net.messages import Status
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage, Status
 from quorate.node.store import Admin, MembershipChange
 from quorate.node.tombstones.messages import Collect
 from quorate.storage.envelope import unpack
@@ -45,7 +44,7 @@ def slow_third(cluster: SmallCluster) -> list[int]:
     assert isinstance(read, GetResult)
     transmit = cluster.transmit
 
-    def losing(sender: int, target: int, message: Message) -> None:
+    def losing(sender: int, target: int, message: PeerMessage) -> None:
         if not (isinstance(message, Write) and target == write_replicas[2]):
             transmit(sender, target, message)
 
@@ -107,7 +106,7 @@ def test_an_answer_of_an_exchange_that_lay_too_long_is_not_taken_in(held_up_ms: 
     background, transmit = cluster.nodes[1].load.background, cluster.transmit
     take = background.take
 
-    def holding_up(sender: int, target: int, message: Message) -> None:
+    def holding_up(sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, LeafKeysReply):
             background.take = lambda wanted, now_ms: 0
         transmit(sender, target, message)
@@ -233,7 +232,7 @@ def test_a_replay_that_failed_is_no_success(status: Status | None) -> None:
     assert cluster.hints() == {1: {3: 1}}
     transmit = cluster.transmit
 
-    def failing(sender: int, target: int, message: Message) -> None:
+    def failing(sender: int, target: int, message: PeerMessage) -> None:
         if not isinstance(message, WriteReply):
             transmit(sender, target, message)
         elif status is not None:

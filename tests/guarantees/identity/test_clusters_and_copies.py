@@ -11,8 +11,8 @@ import pytest
 from quorate.base.errors import PeerError
 from quorate.dynamo.ring.metadata import of_value, to_value
 from quorate.net.handshake import CANDIDATE, NONCE_BYTES, Handshake, HandshakeRefused, Identity, RefusalCode, Role
+from quorate.net.messages import PeerMessage
 from quorate.node.membership.paxos.protocol import Accept, Announcement, Ballot, Prepare, RingValue
-from quorate.node.messages import Message
 from tests.conftest import QUORATE, NodeProcess
 from tests.conftest import Cluster as RealCluster
 from tests.free_ports import free_ports
@@ -35,7 +35,7 @@ def another_ring(cluster: MembershipCluster) -> RingValue:
     return to_value(msgspec.structs.replace(ours, ring=ring), 0)
 
 
-def messages_with(ring: RingValue, cluster: MembershipCluster) -> list[Message]:
+def messages_with(ring: RingValue, cluster: MembershipCluster) -> list[PeerMessage]:
     ours, ballot = cluster.nodes[1].rings.chain.confirmed, Ballot(7, 2)
     next_of_ours = msgspec.structs.replace(ring, version=ours.version + 1)
     return [

@@ -24,7 +24,7 @@ from quorate.dynamo.versions.record import (
     decode_record,
     encode_record,
 )
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
 from tests.guarantees.support.clusters import Client, configure, read_and_delete
 from tests.guarantees.support.commands import always_writable
 from tests.planted_bugs import caught
@@ -212,7 +212,7 @@ class RandomDelays(SmallCluster):
         self.ports[1].skew_ms = FAST_MS
         self._delays_ms = DELAYS_MS
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         link = (sender, target)
         now_ms = self.world.now_ms
         self._last[link] = arrives_ms = max(now_ms + self.rng.choice(self._delays_ms), self._last.get(link, 0.0))
@@ -272,7 +272,7 @@ class Links(SmallCluster):
         self.link_ms: dict[tuple[int, int], float] = {}
         super().__init__(**more)
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         self.delay_ms = {sender: self.link_ms.get((sender, target), 1)}
         super().transmit(sender, target, message)
 

@@ -18,7 +18,7 @@ from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.versions.context import decode_context
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, decode_record
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
 from quorate.node.retries import retention
 from quorate.node.store import ExpiryRequest
 from quorate.node.tombstones.messages import HoldsAsk
@@ -422,17 +422,17 @@ class LateSecondRound(ConversionCluster):
     late = 0
 
     def __init__(self) -> None:
-        self.delayed: list[tuple[int, int, Message]] = []
+        self.delayed: list[tuple[int, int, PeerMessage]] = []
         super().__init__(3)
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         is_news = target == self.late and (isinstance(message, Conflict) or self._settles(message))
         if is_news or (sender == self.late and isinstance(message, HoldsAsk)):
             self.delayed.append((sender, target, message))
         else:
             super().transmit(sender, target, message)
 
-    def _settles(self, message: Message) -> bool:
+    def _settles(self, message: PeerMessage) -> bool:
         """True if it changes the record without a new event."""
         if not isinstance(message, Write):
             return False

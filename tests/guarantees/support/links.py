@@ -9,8 +9,8 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.dynamo.ring.buckets import default_properties
+from quorate.net.messages import PeerMessage
 from quorate.node.membership.paxos import protocol
-from quorate.node.messages import Message
 from tests.guarantees.support.clusters import session_at
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import TaggedCluster
@@ -29,7 +29,7 @@ ABOUT_RINGS = (
 )
 """All that brings a ring. Gossip only says that there is a newer one."""
 
-Envelope = tuple[int, int, Message]
+Envelope = tuple[int, int, PeerMessage]
 """(sender, receiver, message)"""
 
 
@@ -38,12 +38,12 @@ class HoldingCluster(MembershipCluster):
 
     def __init__(self, size: int, strict: bool = True) -> None:
         self.held: list[Envelope] = []
-        self.holds: Callable[[int, int, Message], bool] = lambda sender, target, message: False
+        self.holds: Callable[[int, int, PeerMessage], bool] = lambda sender, target, message: False
         self.deaf: tuple[int, ...] = ()
         """Members that no ring reaches, and that have no part in decisions."""
         super().__init__(size, defaults=msgspec.structs.replace(default_properties(size), strict=strict))
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, ABOUT_RINGS) and (sender in self.deaf or target in self.deaf):
             return
         if self.holds(sender, target, message):
@@ -69,10 +69,10 @@ class SlowLinks(TaggedCluster):
     """Messages on the links in `held` wait there."""
 
     def __init__(self, conflicts: str) -> None:
-        self.held: dict[tuple[int, int], list[Message]] = {}
+        self.held: dict[tuple[int, int], list[PeerMessage]] = {}
         super().__init__(f"conflicts={conflicts}")
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         if (sender, target) in self.held:
             self.held[sender, target].append(message)
         else:
@@ -119,7 +119,7 @@ class Regions(MembershipCluster):
         super().__init__(6, anti_entropy=True, regions=("eu", "us"), places=places)
         self.world.run(5_000)
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         if sender % 2 == target % 2:
             super().transmit(sender, target, message)
         else:

@@ -16,7 +16,7 @@ import msgspec
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import default_properties
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
 from tests.unit.membership_cluster import MembershipCluster
 
 BUCKET = b"b"
@@ -38,7 +38,7 @@ class SlowNetwork(MembershipCluster):
         super().__init__(size, defaults=msgspec.structs.replace(default_properties(size), strict=True))
         self.slow = True
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         now_ms = self.world.now_ms
         delay_ms = DELAY_MAX_MS ** self._delays.random() if self.slow else 1.0
         arrival_ms = max(now_ms + delay_ms, self._arrivals.get((sender, target), 0.0))

@@ -32,9 +32,8 @@ from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.view import ClusterView
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.node.consensus.registers import trace_in
-from quorate.node.messages import Message
 from quorate.node.regions.messages import FarWrite
 from quorate.node.storage import NodeStorage
 
@@ -265,7 +264,7 @@ class Handoff:
         except StorageError:
             self._on_outcome(home, delivery, stored_key, stored, gone=False)
 
-    def _message(self, number: int, member: int, stored_key: bytes, hint: Hint, timeout_ms: int) -> Message:
+    def _message(self, number: int, member: int, stored_key: bytes, hint: Hint, timeout_ms: int) -> PeerMessage:
         """A replica in another region passes it on to the others there."""
         key = split_hint_key(stored_key)[1]
         placement = self._view.placement_of(key)

@@ -6,7 +6,9 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
+from quorate.base.errors import PeerError
 from quorate.base.failure import Failure
+from quorate.base.limits import CONTEXT_TOKEN_BYTES_MAX
 from quorate.base.ranges import (
     Body,
     Count,
@@ -18,7 +20,10 @@ from quorate.base.ranges import (
 )
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.record_types import Context
-from quorate.net.messages import NO_PREVIOUS, PeerMessage, PeerReply, PeerRequest
+from quorate.net.checks import Checks
+from quorate.net.codec import weigh_elements
+from quorate.net.messages import LIGHT_BYTES, NO_PREVIOUS, PeerMessage, PeerReply, PeerRequest
+from quorate.node.crdt.changes import are_possible
 
 FLAG_FSYNC: Final = 1
 FLAG_LAST_WRITE_WINS: Final = 2
@@ -35,22 +40,10 @@ FLAG_MAJORITY: Final = 128
 """Of a `FarWrite`: the answer waits for a majority of the replicas, even if w is less."""
 
 
-class Write(PeerRequest, frozen=True, tag=1):
-    """Sync `body` (a whole record) into the replica's own. Idempotent: also used by read repair.
-
-    `previous_digest` is the digest of the record that the coordinator added exactly one event of its own to, or
-    `NO_PREVIOUS`: a replica that holds just that record may take `body` as it is, because nothing else could come out
-    of a sync.
-    """
-
-    key: StorageKey
-    body: Body
-    flags: Small
-    previous_digest: Annotated[int, Meta(ge=NO_PREVIOUS)] = NO_PREVIOUS
-
-
 class WriteReply(PeerReply, frozen=True, tag=2):
     """It is done, or why it is not."""
+
+    is_light = True
 
 
 class Conflict(PeerReply, frozen=True, tag=56):
@@ -64,11 +57,21 @@ class Conflict(PeerReply, frozen=True, tag=56):
     clock and its trees with sums, if `others` lacks their marks (`node.pages.conflicts`)."""
 
 
-class Read(PeerRequest, frozen=True, tag=3):
-    """Ask for a record, or (`full` false) only for its digest."""
+class Write(PeerRequest, frozen=True, tag=1):
+    """Sync `body` (a whole record) into the replica's own. Idempotent: also used by read repair.
+
+    `previous_digest` is the digest of the record that the coordinator added exactly one event of its own to, or
+    `NO_PREVIOUS`: a replica that holds just that record may take `body` as it is, because nothing else could come out
+    of a sync.
+    """
 
     key: StorageKey
-    full: bool
+    body: Body
+    flags: Small
+    previous_digest: Annotated[int, Meta(ge=NO_PREVIOUS)] = NO_PREVIOUS
+
+    replies = (WriteReply, Conflict)
+    is_light = True
 
 
 class ReadReply(PeerReply, frozen=True, tag=4):
@@ -77,20 +80,53 @@ class ReadReply(PeerReply, frozen=True, tag=4):
     digest: Hash = 0
     body: Body = b""
 
+    is_light = True
+
+
+class Read(PeerRequest, frozen=True, tag=3):
+    """Ask for a record, or (`full` false) only for its digest."""
+
+    key: StorageKey
+    full: bool
+
+    replies = (ReadReply,)
+    is_light = True
+
+
+class ForwardReply(PeerMessage, frozen=True, tag=7):
+    id: Count
+    result: GetResult | PutResult | Failure
+
+    def weigh(self) -> int:
+        result = self.result
+        if type(result) is not GetResult or (result.collection is not None and result.collection.is_paged):
+            return super().weigh()
+        size_bytes = LIGHT_BYTES + 18 * len(result.context.clock)
+        for sibling in result.siblings:
+            size_bytes += LIGHT_BYTES + len(sibling.value)
+        return size_bytes if result.collection is None else size_bytes + weigh_elements(result.collection.elements)
+
+
+class ForwardPut(PeerRequest, frozen=True, tag=6):
+    request: PutRequest
+
+    replies = (ForwardReply,)
+
+    def weigh(self) -> int:
+        request = self.request
+        return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + len(request.value) + weigh_elements(request.changes)
+
+    def check(self, checks: Checks) -> None:
+        if not are_possible(self.request.changes):
+            raise PeerError("a peer forwarded changes of elements that no node makes")
+
 
 class ForwardGet(PeerRequest, frozen=True, tag=5):
     """A client's get, handed to a replica that coordinates it. A forward is never forwarded again."""
 
     request: GetRequest
 
-
-class ForwardPut(PeerRequest, frozen=True, tag=6):
-    request: PutRequest
-
-
-class ForwardReply(PeerMessage, frozen=True, tag=7):
-    id: Count
-    result: GetResult | PutResult | Failure
+    replies = (ForwardReply,)
 
 
 class HintedWrite(PeerRequest, frozen=True, tag=14):
@@ -101,6 +137,10 @@ class HintedWrite(PeerRequest, frozen=True, tag=14):
     body: Body
     flags: Small
 
+    replies = (WriteReply, Conflict)
+    is_light = True
+    checks_key = True
+
 
 class HintedRead(PeerRequest, frozen=True, tag=15):
     """Ask a fallback for what it holds of `key` for any home. Answered by a `ReadReply`."""
@@ -108,3 +148,6 @@ class HintedRead(PeerRequest, frozen=True, tag=15):
     write_replicas: ReplicaNumbers
     key: StorageKey
     full: bool
+
+    replies = (ReadReply,)
+    checks_key = True

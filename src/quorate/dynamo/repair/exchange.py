@@ -61,9 +61,8 @@ from quorate.dynamo.repair.messages import (
 from quorate.dynamo.repair.reconcile import Entry, bounds_of_bucket
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import decode_record
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait, admission, answer, pause, run, together
-from quorate.node.messages import Message
 from quorate.node.pages.layout import may_be_paged
 from quorate.node.storage import NodeStorage
 
@@ -489,7 +488,7 @@ class Exchange:
         if any(partition in self._bootstrap.held_back for partition in self._partitions):
             raise _PartitionGivenUp("this node's copy turned out to be an old one")
 
-    async def _ask(self, question: Callable[[int], Message], kind: type[Reply]) -> Reply:
+    async def _ask(self, question: Callable[[int], PeerMessage], kind: type[Reply]) -> Reply:
         """The peer's answer, if it is one. Raises `_PartitionGivenUp`, `_ExchangeGivenUp`."""
         self._check_still_on()
         reply: Any = await answer(self._peers, self._peer, question, EXCHANGE_TIMEOUT_MS)
@@ -508,14 +507,14 @@ class Exchange:
 
 def _sums_question(
     ring_version: int, found: PartitionFigures, width: int, nodes: list[int], sums: bytes
-) -> Callable[[int], Message]:
+) -> Callable[[int], PeerMessage]:
     n, partition = found.n, found.partition
     return lambda number: TreeSums(number, EXCHANGE_TIMEOUT_MS, ring_version, n, partition, width, nodes, sums)
 
 
 def _keys_question(
     ring_version: int, found: PartitionFigures, leaves: list[int], after: bytes, upto: bytes, entries: list[Entry]
-) -> Callable[[int], Message]:
+) -> Callable[[int], PeerMessage]:
     n, partition, kind = found.n, found.partition, FillKeys if found.fills else LeafKeys
     return lambda number: kind(number, EXCHANGE_TIMEOUT_MS, ring_version, n, partition, leaves, after, upto, entries)
 

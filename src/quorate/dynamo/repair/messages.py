@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from itertools import chain
+from typing import Annotated, Final
 
 from msgspec import Meta
 
+from quorate.base.errors import PeerError
 from quorate.base.limits import (
     BLOCK_RECORDS_MAX,
     EXCHANGE_KEYS_MAX,
@@ -21,7 +23,23 @@ from quorate.base.ranges import (
     StorageKey,
     Sums,
 )
-from quorate.net.messages import PeerReply, PeerRequest
+from quorate.net.checks import Checks
+from quorate.net.messages import LIGHT_BYTES, PeerReply, PeerRequest
+
+_PAIR_BYTES: Final = 12
+"""Maximum encoding overhead of a key with its record."""
+
+
+class TreeRootsReply(PeerReply, frozen=True, tag=19):
+    """`differing`: partitions whose roots are not the same here; `unhashed`: those that cannot be compared now."""
+
+    differing: Partitions
+    unhashed: Partitions
+    unfilled: Partitions = []
+    """Partitions whose copy here is being filled: it may lack what this replica has acknowledged."""
+
+    def check(self, checks: Checks) -> None:
+        checks.partitions(self.differing + self.unhashed + self.unfilled)
 
 
 class TreeRoots(PeerRequest, frozen=True, tag=18):
@@ -32,14 +50,16 @@ class TreeRoots(PeerRequest, frozen=True, tag=18):
     partitions: Partitions
     roots: Sums
 
+    replies = (TreeRootsReply,)
 
-class TreeRootsReply(PeerReply, frozen=True, tag=19):
-    """`differing`: partitions whose roots are not the same here; `unhashed`: those that cannot be compared now."""
+    def check(self, checks: Checks) -> None:
+        checks.partitions(self.partitions)
+
+
+class TreeSumsReply(PeerReply, frozen=True, tag=21):
+    """Those of the nodes asked about whose sums are not the same here."""
 
     differing: Partitions
-    unhashed: Partitions
-    unfilled: Partitions = []
-    """Partitions whose copy here is being filled: it may lack what this replica has acknowledged."""
 
 
 class TreeSums(PeerRequest, frozen=True, tag=20):
@@ -51,27 +71,10 @@ class TreeSums(PeerRequest, frozen=True, tag=20):
     nodes: Partitions
     sums: Sums
 
+    replies = (TreeSumsReply,)
 
-class TreeSumsReply(PeerReply, frozen=True, tag=21):
-    """Those of the nodes asked about whose sums are not the same here."""
-
-    differing: Partitions
-
-
-class LeafKeys(PeerRequest, frozen=True, tag=22):
-    """Reconcile: all that the sender holds in these `leaves`, of the storage keys above `after` up to and including
-    `upto` (empty: to the partition's end), as (storage key, digest) in key order."""
-
-    n: Count
-    partition: Partition
-    leaves: Partitions
-    after: Bound
-    upto: Bound
-    entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=EXCHANGE_KEYS_MAX)]
-
-
-class FillKeys(LeafKeys, frozen=True, tag=170):
-    """A `LeafKeys` for a partition that the sender is filling. Empty `leaves` mean all."""
+    def check(self, checks: Checks) -> None:
+        checks.partitions([self.partition])
 
 
 class LeafKeysReply(PeerReply, frozen=True, tag=23):
@@ -86,11 +89,36 @@ class LeafKeysReply(PeerReply, frozen=True, tag=23):
     wanted: Annotated[list[StorageKey], Meta(max_length=EXCHANGE_KEYS_MAX)]
     covered: Bound
 
+    def weigh(self) -> int:
+        records_bytes = sum(map(len, chain.from_iterable(self.records))) + _PAIR_BYTES * len(self.records)
+        return LIGHT_BYTES + records_bytes + sum(map(len, self.wanted)) + _PAIR_BYTES * len(self.wanted)
 
-class WriteBlock(PeerRequest, frozen=True, tag=171):
-    """Merge each record in `body`, an encoded list of (storage key, record)."""
+    def check(self, checks: Checks) -> None:
+        checks.keys([key for key, _ in self.records])
 
-    body: Body
+
+class LeafKeys(PeerRequest, frozen=True, tag=22):
+    """Reconcile: all that the sender holds in these `leaves`, of the storage keys above `after` up to and including
+    `upto` (empty: to the partition's end), as (storage key, digest) in key order."""
+
+    n: Count
+    partition: Partition
+    leaves: Partitions
+    after: Bound
+    upto: Bound
+    entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=EXCHANGE_KEYS_MAX)]
+
+    replies = (LeafKeysReply,)
+
+    def check(self, checks: Checks) -> None:
+        checks.partitions([self.partition])
+        prefix = self.partition.to_bytes(2, "big")
+        if any(bound and not bound.startswith(prefix) for bound in (self.after, self.upto)):
+            raise PeerError(f"a peer asked about keys outside of partition {self.partition}")
+
+
+class FillKeys(LeafKeys, frozen=True, tag=170):
+    """A `LeafKeys` for a partition that the sender is filling. Empty `leaves` mean all."""
 
 
 class BlockReply(PeerReply, frozen=True, tag=172):
@@ -98,3 +126,12 @@ class BlockReply(PeerReply, frozen=True, tag=172):
 
     not_new: Annotated[list[Small], Meta(max_length=BLOCK_RECORDS_MAX)] = []
     """The places of the records whose keys existed."""
+
+
+class WriteBlock(PeerRequest, frozen=True, tag=171):
+    """Merge each record in `body`, an encoded list of (storage key, record)."""
+
+    body: Body
+
+    replies = (BlockReply,)
+    is_light = True

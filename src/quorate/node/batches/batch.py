@@ -21,9 +21,8 @@ from quorate.base.errors import PeerError
 from quorate.dynamo.quorum.messages import Conflict, ReadReply, WriteReply
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.node.batches.messages import ReadBatchReply, WriteBatchReply
-from quorate.node.messages import Message
 
 if TYPE_CHECKING:
     from quorate.node.router import Router
@@ -83,7 +82,7 @@ class Batch:
         self.outcomes.weight += request.weight
         self.requests.append(request)
 
-    def send(self, message: Message) -> None:
+    def send(self, message: PeerMessage) -> None:
         """Ask the other replicas. The batch is in the request table, and this node has done its own part."""
         node = self.node
         node.ports.count("requests_batched", len(self.requests))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from operator import itemgetter
 from typing import Annotated, Final
 
 from msgspec import Meta
@@ -18,7 +19,7 @@ from quorate.base.ranges import (
     StorageKey,
     WaitMs,
 )
-from quorate.net.messages import NO_PREVIOUS, PeerMessage, PeerReply, PeerRequest
+from quorate.net.messages import LIGHT_BYTES, NO_PREVIOUS, PeerMessage, PeerReply, PeerRequest
 
 BATCH_REQUESTS_MAX: Final = 64
 """In one `ReadBatch` or `WriteBatch`."""
@@ -27,12 +28,17 @@ BATCHED_RECORD_BYTES_MAX: Final = 8 * KIB
 _BatchId = Annotated[int, Meta(ge=0, le=COUNT_MAX - BATCH_REQUESTS_MAX)]
 """The ids that follow it must be valid too, because replies carry them."""
 
+_body_of: Final = itemgetter(2)
+
 
 class ReadBatch(PeerRequest, frozen=True, tag=190):
     """Confirm these digests. Stands for one `Read` each, with the ids that follow `id`."""
 
     id: _BatchId
     reads: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=BATCH_REQUESTS_MAX)]
+
+    def weigh(self) -> int:
+        return LIGHT_BYTES * (1 + len(self.reads))
 
 
 class WriteBatch(PeerMessage, frozen=True, tag=191):
@@ -46,6 +52,9 @@ class WriteBatch(PeerMessage, frozen=True, tag=191):
     ]
     """(remaining_ms, key, body, flags, previous_digest)"""
 
+    def weigh(self) -> int:
+        return LIGHT_BYTES * (1 + len(self.writes)) + sum(map(len, map(_body_of, self.writes)))
+
 
 class _BatchReply(PeerReply, frozen=True):
     apart: Annotated[list[Small], Meta(max_length=BATCH_REQUESTS_MAX)]
@@ -55,6 +64,10 @@ class _BatchReply(PeerReply, frozen=True):
 class ReadBatchReply(_BatchReply, frozen=True, tag=192):
     """OK: the replica's records have the same digests."""
 
+    is_light = True
+
 
 class WriteBatchReply(_BatchReply, frozen=True, tag=193):
     """OK: the records are stored."""
+
+    is_light = True

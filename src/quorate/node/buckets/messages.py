@@ -15,16 +15,23 @@ from quorate.net.messages import PeerMessage
 from quorate.node.buckets.bucket_epochs import FREED_TOGETHER_MAX
 
 
+class DroppedReply(PeerMessage, frozen=True, tag=111):
+    id: Count
+    finished: Count
+    """Of all that were dropped up to this ring version."""
+
+
 class DroppedAsk(PeerMessage, frozen=True, tag=110):
     """How far have you finished the transactions of dropped bucket epochs?"""
 
     id: Count
 
+    replies = (DroppedReply,)
 
-class DroppedReply(PeerMessage, frozen=True, tag=111):
+
+class VacantReply(PeerMessage, frozen=True, tag=119):
     id: Count
-    finished: Count
-    """Of all that were dropped up to this ring version."""
+    buckets: Annotated[list[Bucket], Meta(max_length=FREED_TOGETHER_MAX)]
 
 
 class VacantAsk(PeerMessage, frozen=True, tag=118):
@@ -34,17 +41,7 @@ class VacantAsk(PeerMessage, frozen=True, tag=118):
     ring_version: Count
     buckets: Annotated[list[Bucket], Meta(max_length=FREED_TOGETHER_MAX)]
 
-
-class VacantReply(PeerMessage, frozen=True, tag=119):
-    id: Count
-    buckets: Annotated[list[Bucket], Meta(max_length=FREED_TOGETHER_MAX)]
-
-
-class ContactAsk(PeerMessage, frozen=True, tag=120):
-    """When did the buckets last change (`node.buckets.late_write_rules`)?"""
-
-    id: Count
-    bucket: BucketOrAll
+    replies = (VacantReply,)
 
 
 class ContactReply(PeerMessage, frozen=True, tag=121):
@@ -53,3 +50,12 @@ class ContactReply(PeerMessage, frozen=True, tag=121):
     """`BucketEpochs.changed` of the sender."""
     live_ms: Count | None
     """For how long the sender has used the bucket's live bucket epoch; None: it cannot tell."""
+
+
+class ContactAsk(PeerMessage, frozen=True, tag=120):
+    """When did the buckets last change (`node.buckets.late_write_rules`)?"""
+
+    id: Count
+    bucket: BucketOrAll
+
+    replies = (ContactReply,)

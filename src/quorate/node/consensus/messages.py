@@ -22,6 +22,9 @@ class RegisterAsk(PeerRequest, frozen=True, tag=57):
     synced: bool = False
     """As in `RegisterAccept`, of the record that the replica has."""
 
+    is_light = True
+    checks_key = True
+
 
 class RegisterAccept(PeerRequest, frozen=True, tag=58):
     """Ask a replica to accept `body`, a register with its ballot."""
@@ -30,6 +33,9 @@ class RegisterAccept(PeerRequest, frozen=True, tag=58):
     body: Body
     synced: bool = False
     """A transaction depends on it: reply only when it is on the disk."""
+
+    is_light = True
+    checks_key = True
 
 
 class RegisterReply(PeerReply, frozen=True, tag=59):
@@ -42,6 +48,8 @@ class RegisterReply(PeerReply, frozen=True, tag=59):
     """The record, unless the proposer has the same one."""
     votes: bool = False
     """Does the record count as a vote of this replica? Not if it has promised a greater ballot."""
+
+    is_light = True
 
 
 class Renewal(PeerMessage, frozen=True, tag=60):
@@ -60,6 +68,8 @@ class WatchKey(PeerMessage, frozen=True, tag=90):
     """None closes the watch."""
     since_ms: Count = 0
     """When the sender's oldest client began to wait, in Unix time. 0: the watch needs no turn."""
+
+    checks_key = True
 
 
 class KeyChanged(PeerMessage, frozen=True, tag=91):

@@ -15,8 +15,8 @@ from typing import Any
 
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.quorum.requests import PutResult
+from quorate.net.messages import PeerMessage
 from quorate.node.crdt.messages import EarlyResult
-from quorate.node.messages import Message
 
 
 class Forwarder:
@@ -25,7 +25,7 @@ class Forwarder:
 
     __slots__ = ("_number", "_send", "has_result", "member")
 
-    def __init__(self, send: Callable[[int, Message], bool], member: int, number: int) -> None:
+    def __init__(self, send: Callable[[int, PeerMessage], bool], member: int, number: int) -> None:
         self._send = send
         self.member = member
         self._number = number

@@ -13,14 +13,18 @@ from quorate.base.ranges import (
     Small,
     StorageKey,
 )
+from quorate.dynamo.quorum.messages import ReadReply
 from quorate.dynamo.quorum.requests import PutResult
-from quorate.net.messages import PeerMessage, PeerRequest
+from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerRequest
 
 Edit = tuple[Count, Count, Body]
 """Start and end of a range in the old bytes, and the bytes that replace it."""
 EDITS_MAX: Final = 256
 Edits = Annotated[tuple[Edit, ...], Meta(max_length=EDITS_MAX)]
 """In ascending order, without overlaps."""
+
+_EDIT_BYTES: Final = 24
+"""Maximum encoding overhead of one edit."""
 
 
 class PartialWrite(PeerRequest, frozen=True, tag=53):
@@ -37,11 +41,20 @@ class PartialWrite(PeerRequest, frozen=True, tag=53):
     digest: Hash
     """Of the record after the edits."""
 
+    def weigh(self) -> int:
+        size_bytes = LIGHT_BYTES
+        for edit in self.edits:
+            size_bytes += _EDIT_BYTES + len(edit[2])
+        return size_bytes
+
 
 class ReadAfterPuts(PeerRequest, frozen=True, tag=199):
     """A full `Read` that waits for the puts of `key` that the receiver is coordinating."""
 
     key: StorageKey
+
+    replies = (ReadReply,)
+    checks_key = True
 
 
 class EarlyResult(PeerMessage, frozen=True, tag=74):

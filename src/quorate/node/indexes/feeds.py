@@ -17,7 +17,7 @@ from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
 from quorate.dynamo.quorum.replica import Replica
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait, admission, pause, run
 from quorate.node.context import NodeContext
 from quorate.node.indexes.backfill import RECORDS_PER_OPERATION, RETRY_MS
@@ -26,7 +26,6 @@ from quorate.node.indexes.entries import IndexEntries
 from quorate.node.indexes.feed_list import Feed
 from quorate.node.indexes.feed_protocol import POLL_MS, START_AGAIN, FeedList, FeedRequest, Position
 from quorate.node.indexes.messages import FeedAsk, FeedReply
-from quorate.node.messages import Message
 
 log = logging.getLogger(__name__)
 
@@ -70,7 +69,7 @@ class Feeds:
             return FeedAsk(gather.id, stored, cursor.feed, cursor.positions.get(member, Position()), request.limit)
 
         gather.answers[own] = self._answer(question(own))
-        questions: dict[int, Message] = {member: question(member) for member in others}
+        questions: dict[int, PeerMessage] = {member: question(member) for member in others}
         gather.send(questions)
 
     def _on_ask(self, member: int, message: FeedAsk, age_ms: float) -> None:

@@ -17,7 +17,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, SLOTS
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
 from quorate.dynamo.quorum.replica import Replica
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait, pause
 from quorate.node.context import NodeContext
 from quorate.node.indexes.coverage import complete, uncovered
@@ -25,7 +25,6 @@ from quorate.node.indexes.entries import IndexEntries
 from quorate.node.indexes.messages import IndexAsk, IndexReply
 from quorate.node.indexes.queries import EntriesPage, EntriesRequest, merged
 from quorate.node.membership.current_ring import CurrentRing
-from quorate.node.messages import Message
 
 ATTEMPTS_MAX: Final = 3
 RING_DELAY_MS: Final = 20
@@ -86,7 +85,7 @@ class Lookup:
 
         def start(resume: Callable[[Answers], None]) -> None:
             gather = GatherOperation(peers, timeout_ms + peers.patience_ms(list(asked)), resume)
-            questions: dict[int, Message] = {}
+            questions: dict[int, PeerMessage] = {}
             for member, partitions in asked.items():
                 limit = min(request.limit, request.limit * len(partitions) // len(wanted) + SPARE_ENTRIES)
                 question = IndexAsk(

@@ -22,16 +22,6 @@ from quorate.node.indexes.feed_protocol import FeedEntry, Position
 from quorate.node.indexes.queries import Entry, IndexRange, Place
 
 
-class IndexAsk(PeerRequest, frozen=True, tag=130):
-    """Asks a replica for the first entries of an index in these partitions."""
-
-    bucket: Bucket
-    index: Hash
-    partitions: Partitions
-    span: IndexRange
-    limit: Annotated[int, Meta(ge=1, le=LIST_PAGE_KEYS_MAX)]
-
-
 class IndexReply(PeerReply, frozen=True, tag=131):
     partitions: Partitions = []
     """The partitions that the sender has completely stored and indexed."""
@@ -41,15 +31,38 @@ class IndexReply(PeerReply, frozen=True, tag=131):
     building: bool = False
 
 
-class IndexProgressAsk(PeerMessage, frozen=True, tag=132):
-    id: Count
+class IndexAsk(PeerRequest, frozen=True, tag=130):
+    """Asks a replica for the first entries of an index in these partitions."""
+
     bucket: Bucket
+    index: Hash
+    partitions: Partitions
+    span: IndexRange
+    limit: Annotated[int, Meta(ge=1, le=LIST_PAGE_KEYS_MAX)]
+
+    replies = (IndexReply,)
 
 
 class IndexProgressReply(PeerMessage, frozen=True, tag=133):
     id: Count
     done: Annotated[dict[Hash, Small], Meta(max_length=INDEXES_MAX)]
     """The number of partitions that the sender has indexed, by the id of the index."""
+
+
+class IndexProgressAsk(PeerMessage, frozen=True, tag=132):
+    id: Count
+    bucket: Bucket
+
+    replies = (IndexProgressReply,)
+
+
+class FeedReply(PeerReply, frozen=True, tag=135):
+    partitions: Partitions = []
+    """The partitions for which the sender's list has every change."""
+    entries: Annotated[list[FeedEntry], Meta(max_length=LIST_PAGE_KEYS_MAX)] = []
+    end: Position = Position()
+    more: bool = False
+    building: bool = False
 
 
 class FeedAsk(PeerMessage, frozen=True, tag=134):
@@ -62,11 +75,4 @@ class FeedAsk(PeerMessage, frozen=True, tag=134):
     limit: Annotated[int, Meta(ge=0, le=LIST_PAGE_KEYS_MAX)]
     """The most entries to return. With 0, the reply has only the end of the list."""
 
-
-class FeedReply(PeerReply, frozen=True, tag=135):
-    partitions: Partitions = []
-    """The partitions for which the sender's list has every change."""
-    entries: Annotated[list[FeedEntry], Meta(max_length=LIST_PAGE_KEYS_MAX)] = []
-    end: Position = Position()
-    more: bool = False
-    building: bool = False
+    replies = (FeedReply,)

@@ -8,13 +8,12 @@ from typing import Final
 
 from quorate.dynamo.gossip.gather import Answers
 from quorate.dynamo.ring.buckets import majority
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait, answers_until
 from quorate.node.context import NodeContext
 from quorate.node.leases.messages import ReceiptsAsk, ReceiptsReply, ReceiptsWrite
 from quorate.node.leases.quorum_lease import are_majorities
 from quorate.node.leases.takes import Receipt
-from quorate.node.messages import Message
 
 Sides = Sequence[tuple[int, ...]]
 
@@ -77,7 +76,7 @@ class Receipts:
         return None
 
     def _ask(
-        self, sides: Sides, question: Callable[[int], Message], timeout_ms: int, suffice: Callable[[Answers], bool]
+        self, sides: Sides, question: Callable[[int], PeerMessage], timeout_ms: int, suffice: Callable[[Answers], bool]
     ) -> Wait[Answers]:
         """Ask all members of `sides`, which may include this node, until their answers suffice."""
         ports, peers = self._node.ports, self._node.peers

@@ -36,6 +36,8 @@ class LeaseAsk(PeerRequest, frozen=True, tag=220):
     is_target: bool = False
     """As `node.leases.lease_table.Grant.is_target`."""
 
+    checks_key = True
+
 
 class LeaseEnd(PeerMessage, frozen=True, tag=221):
     """End the turn that the `LeaseAsk` with this `number` asked for. With the id 0, it is not answered."""
@@ -58,6 +60,12 @@ class LeaseReply(PeerReply, frozen=True, tag=222):
     """An earlier turn may have left a take in doubt (`node.leases.takes`)."""
 
 
+class TakeNoticeReply(PeerMessage, frozen=True, tag=229):
+    id: Count
+    noted: Annotated[list[OriginNode], Meta(max_length=CHANGES_WAITING_MAX)]
+    """The other requests have ended, and must take nothing."""
+
+
 class TakeNotice(PeerMessage, frozen=True, tag=228):
     """What the receiver's requests are about to take."""
 
@@ -68,22 +76,16 @@ class TakeNotice(PeerMessage, frozen=True, tag=228):
     sides: Annotated[list[ReplicaNumbers], Meta(max_length=8)] = []
     """The replicas that grant the sender its turns."""
 
-
-class TakeNoticeReply(PeerMessage, frozen=True, tag=229):
-    id: Count
-    noted: Annotated[list[OriginNode], Meta(max_length=CHANGES_WAITING_MAX)]
-    """The other requests have ended, and must take nothing."""
+    replies = (TakeNoticeReply,)
 
 
 Receipts = Annotated[list[Receipt], Meta(max_length=RECEIPT_SPANS_MAX)]
 
 
-class ReceiptsWrite(PeerMessage, frozen=True, tag=230):
-    """Keep these receipts (`node.leases.takes`)."""
+class ReceiptsReply(PeerReply, frozen=True, tag=232):
+    """`NOT_READY`: some receipts may be missing."""
 
-    id: Count
-    key: StorageKey
-    receipts: Receipts
+    receipts: Receipts = []
 
 
 class ReceiptsAsk(PeerMessage, frozen=True, tag=231):
@@ -94,8 +96,16 @@ class ReceiptsAsk(PeerMessage, frozen=True, tag=231):
     names: Annotated[list[ElementName], Meta(max_length=CHANGES_MAX)]
     age_ms: Count
 
+    replies = (ReceiptsReply,)
+    checks_key = True
 
-class ReceiptsReply(PeerReply, frozen=True, tag=232):
-    """`NOT_READY`: some receipts may be missing."""
 
-    receipts: Receipts = []
+class ReceiptsWrite(PeerMessage, frozen=True, tag=230):
+    """Keep these receipts (`node.leases.takes`)."""
+
+    id: Count
+    key: StorageKey
+    receipts: Receipts
+
+    replies = (ReceiptsReply,)
+    checks_key = True

@@ -60,7 +60,7 @@ from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
 from quorate.dynamo.versions.record import decode_record
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.node.listing.messages import (
     SCAN_PARTITIONS_MAX,
     UNKNOWN_DIGEST,
@@ -70,7 +70,6 @@ from quorate.node.listing.messages import (
     ScanPosition,
     ScanReply,
 )
-from quorate.node.messages import Message
 from quorate.node.store import OTHER_SEGMENT, KeysPage, KeysRequest
 from quorate.node.users.users import covers
 from quorate.storage.record_cache import Stored

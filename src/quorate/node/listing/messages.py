@@ -7,6 +7,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
+from quorate.base.errors import PeerError
 from quorate.base.ranges import (
     BucketOrAll,
     Count,
@@ -16,6 +17,7 @@ from quorate.base.ranges import (
     ListedKey,
     Partition,
 )
+from quorate.net.checks import Checks
 from quorate.net.messages import PeerReply, PeerRequest
 
 SCAN_KEYS_MAX: Final = 10_000
@@ -31,19 +33,6 @@ class ScanPosition(msgspec.Struct, array_like=True, frozen=True, gc=False):
     partition: Partition
     begin: KeyBegin
     end: KeyBegin = b""
-
-
-class Scan(PeerRequest, frozen=True, tag=8):
-    """List keys of a bucket, or of all (`keyspace.ALL_BUCKETS`), in these partitions, in order, at most `limit`."""
-
-    bucket: BucketOrAll
-    prefix: KeyPart
-    positions: Annotated[list[ScanPosition], Meta(max_length=SCAN_PARTITIONS_MAX)]
-    limit: Annotated[int, Meta(ge=1, le=SCAN_KEYS_MAX)]
-    now_ms: Count = 0
-    """The wall clock (Unix milliseconds) by which values have expired, which is the coordinator's; 0: the replica's."""
-    reverse: bool = False
-    """The last key first."""
 
 
 UNKNOWN_DIGEST: Final = 0
@@ -71,3 +60,26 @@ class ScanReply(PeerReply, frozen=True, tag=9):
     """Partitions in the order asked; those that were not reached within the limit are left out."""
 
     partitions: Annotated[list[ScannedPartition], Meta(max_length=SCAN_PARTITIONS_MAX)]
+
+    def check(self, checks: Checks) -> None:
+        checks.partitions(scanned.partition for scanned in self.partitions)
+        if any(not scanned.complete and not scanned.keys for scanned in self.partitions):
+            raise PeerError("a peer listed no key of a partition, and says that there are more")
+
+
+class Scan(PeerRequest, frozen=True, tag=8):
+    """List keys of a bucket, or of all (`keyspace.ALL_BUCKETS`), in these partitions, in order, at most `limit`."""
+
+    bucket: BucketOrAll
+    prefix: KeyPart
+    positions: Annotated[list[ScanPosition], Meta(max_length=SCAN_PARTITIONS_MAX)]
+    limit: Annotated[int, Meta(ge=1, le=SCAN_KEYS_MAX)]
+    now_ms: Count = 0
+    """The wall clock (Unix milliseconds) by which values have expired, which is the coordinator's; 0: the replica's."""
+    reverse: bool = False
+    """The last key first."""
+
+    replies = (ScanReply,)
+
+    def check(self, checks: Checks) -> None:
+        checks.partitions(position.partition for position in self.positions)

@@ -16,8 +16,9 @@ from quorate.base.ranges import (
     Count,
     StorageKey,
 )
+from quorate.dynamo.quorum.messages import WriteReply
 from quorate.dynamo.versions.record_types import PageId
-from quorate.net.messages import PeerMessage, PeerReply
+from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerReply
 
 PageIds = Annotated[list[PageId], Meta(max_length=PAGES_ASKED_MAX)]
 
@@ -32,15 +33,10 @@ class PagesPush(PeerMessage, frozen=True, tag=70):
     entry: Annotated[bytes, Meta(max_length=PAGE_ENTRY_BYTES_MAX)] = b""
     """Their patches, in place of `pages` (`node.pages.page_log`)."""
 
+    checks_key = True
 
-class PagesAsk(PeerMessage, frozen=True, tag=71):
-    id: Count
-    key: StorageKey
-    pages: PageIds
-    roots: PageIds
-    """Of the trees that are being read: the receiver keeps them for a while."""
-    ends: bool
-    """Also send the first and the last page of each level below."""
+    def weigh(self) -> int:
+        return LIGHT_BYTES + len(self.entry) + 20 * len(self.sources) + 5 * len(self.pages) + sum(map(len, self.pages))
 
 
 class PagesOffer(PeerMessage, frozen=True, tag=73):
@@ -52,8 +48,24 @@ class PagesOffer(PeerMessage, frozen=True, tag=73):
     holder: Annotated[int, Meta(ge=1)]
     """Names the build. Its earlier trees are not needed any more."""
 
+    replies = (WriteReply,)
+    checks_key = True
+
 
 class PagesReply(PeerReply, frozen=True, tag=72):
     """Those of the pages that the sender has, and that fit into one reply."""
 
     pages: Annotated[list[Body], Meta(max_length=PAGES_ASKED_MAX)]
+
+
+class PagesAsk(PeerMessage, frozen=True, tag=71):
+    id: Count
+    key: StorageKey
+    pages: PageIds
+    roots: PageIds
+    """Of the trees that are being read: the receiver keeps them for a while."""
+    ends: bool
+    """Also send the first and the last page of each level below."""
+
+    replies = (PagesReply,)
+    checks_key = True

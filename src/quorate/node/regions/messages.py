@@ -8,7 +8,9 @@ from quorate.base.ranges import (
     Small,
     StorageKey,
 )
+from quorate.dynamo.quorum.messages import WriteReply
 from quorate.net.messages import PeerMessage, PeerRequest
+from quorate.node.retries.messages import DeduplicationReply
 
 
 class FarWrite(PeerRequest, frozen=True, tag=61):
@@ -20,8 +22,14 @@ class FarWrite(PeerRequest, frozen=True, tag=61):
     flags: Small
     """As in `Write`."""
 
+    replies = (WriteReply,)
+    is_light = True
+    checks_key = True
+
 
 class BacklogAsk(PeerMessage, frozen=True, tag=235):
     """Could you be holding back an old attempt? If so, the `DeduplicationReply` is `NOT_READY`."""
 
     id: Count
+
+    replies = (DeduplicationReply,)

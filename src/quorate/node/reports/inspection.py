@@ -28,7 +28,6 @@ from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.plans.obstacles import removal_of
 from quorate.node.membership.plans.risks import Risk, risks
-from quorate.node.messages import Message
 from quorate.node.pages.layout import are_paged, paged_in
 from quorate.node.reports.messages import StatusReply, StatusRequest
 from quorate.node.reports.region_lag import RegionLag, regions_document
@@ -296,7 +295,7 @@ class Inspection:
         gather = GatherOperation(self._peers, timeout_ms, done)
         if placement.stores:
             gather.answers[self._ports.number] = self._read_local(stored_key)
-        question: Message = Read(gather.id, timeout_ms, self._view.version, stored_key, True)
+        question: PeerMessage = Read(gather.id, timeout_ms, self._view.version, stored_key, True)
         gather.send(dict.fromkeys(others, question))
 
     def _read_local(self, stored_key: bytes) -> ReadReply:

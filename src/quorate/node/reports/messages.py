@@ -24,16 +24,27 @@ REPORT_BYTES_MAX: Final = 16 * MIB
 """Of a node's report about itself. It has a row for each partition in the worst case."""
 
 
-class StatusRequest(PeerMessage, frozen=True, tag=12):
-    id: Count
-    remaining_ms: WaitMs
-
-
 class StatusReply(PeerMessage, frozen=True, tag=13):
     """A node's report about itself, as JSON (`quorate.node.store.NodeReport`)."""
 
     id: Count
     report: Annotated[bytes, Meta(max_length=REPORT_BYTES_MAX)]
+
+
+class StatusRequest(PeerMessage, frozen=True, tag=12):
+    id: Count
+    remaining_ms: WaitMs
+
+    replies = (StatusReply,)
+
+
+class CensusReply(PeerReply, frozen=True, tag=113):
+    sizes: Annotated[list[tuple[Bucket, Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)]
+    """(stored bucket, keys, bytes)"""
+    upto: BucketOrAll
+    """The last stored bucket that was looked at; empty: all were."""
+    lifetimes: Annotated[list[tuple[Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)] = []
+    """For each of `sizes`: (keys that have a lifetime, the mean of their milliseconds left)"""
 
 
 class CensusAsk(PeerMessage, frozen=True, tag=112):
@@ -46,14 +57,12 @@ class CensusAsk(PeerMessage, frozen=True, tag=112):
     """The stored bucket after which to begin, in the order of storage keys; empty: from the first."""
     limit: Annotated[int, Meta(ge=1, le=BUCKETS_PER_PAGE_MAX)]
 
+    replies = (CensusReply,)
 
-class CensusReply(PeerReply, frozen=True, tag=113):
-    sizes: Annotated[list[tuple[Bucket, Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)]
-    """(stored bucket, keys, bytes)"""
-    upto: BucketOrAll
-    """The last stored bucket that was looked at; empty: all were."""
-    lifetimes: Annotated[list[tuple[Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)] = []
-    """For each of `sizes`: (keys that have a lifetime, the mean of their milliseconds left)"""
+
+class ActivityReply(PeerReply, frozen=True, tag=141):
+    report: Annotated[bytes, Meta(max_length=REPORT_BYTES_MAX)]
+    """JSON."""
 
 
 class ActivityAsk(PeerMessage, frozen=True, tag=140):
@@ -63,10 +72,16 @@ class ActivityAsk(PeerMessage, frozen=True, tag=140):
     top: bool
     since_ms: Count
 
+    replies = (ActivityReply,)
 
-class ActivityReply(PeerReply, frozen=True, tag=141):
-    report: Annotated[bytes, Meta(max_length=REPORT_BYTES_MAX)]
-    """JSON."""
+
+class CountReply(PeerReply, frozen=True, tag=115):
+    counts: Annotated[list[tuple[Bucket, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)]
+    """(stored bucket, keys)"""
+    next_key: KeyBegin
+    """Where to continue; empty at the end."""
+    fingerprint: Count
+    """The sum of the hashes of the keys of the live registers that were counted."""
 
 
 class CountAsk(PeerMessage, frozen=True, tag=114):
@@ -82,11 +97,4 @@ class CountAsk(PeerMessage, frozen=True, tag=114):
     rank: Count
     """Above 0: look only at registers, where that many replicas are nearer."""
 
-
-class CountReply(PeerReply, frozen=True, tag=115):
-    counts: Annotated[list[tuple[Bucket, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)]
-    """(stored bucket, keys)"""
-    next_key: KeyBegin
-    """Where to continue; empty at the end."""
-    fingerprint: Count
-    """The sum of the hashes of the keys of the live registers that were counted."""
+    replies = (CountReply,)

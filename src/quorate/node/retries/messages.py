@@ -18,6 +18,10 @@ from quorate.dynamo.versions.record_types import DeduplicationEntry
 from quorate.net.messages import PeerMessage, PeerReply
 
 
+class DeduplicationReply(PeerReply, frozen=True, tag=234):
+    endings: Annotated[list[DeduplicationEntry], Meta(max_length=2 * ENDINGS_ASKED_MAX)] = []
+
+
 class DeduplicationAsk(PeerMessage, frozen=True, tag=233):
     """Which writes have ended these operations (`node.retries.deduplication`)?"""
 
@@ -25,6 +29,5 @@ class DeduplicationAsk(PeerMessage, frozen=True, tag=233):
     key: StorageKey
     operations: Annotated[list[Hash], Meta(max_length=ENDINGS_ASKED_MAX)]
 
-
-class DeduplicationReply(PeerReply, frozen=True, tag=234):
-    endings: Annotated[list[DeduplicationEntry], Meta(max_length=2 * ENDINGS_ASKED_MAX)] = []
+    replies = (DeduplicationReply,)
+    checks_key = True

@@ -48,10 +48,9 @@ from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.ring.view import BucketView, ClusterView
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.fair_share import FairShare
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait, admission, answers, pause, run, survive
 from quorate.node.consensus.registers import pending_in
-from quorate.node.messages import Message
 from quorate.node.storage import NodeStorage
 from quorate.node.tombstones.messages import Collect, CollectAsk, CollectReply
 from quorate.node.tombstones.rules import collectable, collected
@@ -272,7 +271,7 @@ class TombstoneCollector:
             log.error("tombstones and expired values could not be collected: %s", error)
             return
 
-        def order(number: int) -> Message:
+        def order(number: int) -> PeerMessage:
             return Collect(number, COLLECT_TIMEOUT_MS, version, horizon_ms, entries, whole)
 
         silent = [member for member in self._replicas(entries) if member != self._ports.number]

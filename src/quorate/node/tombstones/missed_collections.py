@@ -55,12 +55,11 @@ from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import decode_record
 from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import admission, answers, pause, run, survive
 from quorate.node.consensus.registers import decode_register
 from quorate.node.crdt.messages import PartialWrite
 from quorate.node.membership.current_ring import HESITATION_MS
-from quorate.node.messages import Message
 from quorate.node.peers.introductions import Introductions
 from quorate.node.peers.messages import StoreState
 from quorate.node.storage import NodeStorage
@@ -352,7 +351,7 @@ class MissedCollections:
         stamp = self._storage.stamps.missed.get(partition, 0)
         others = [home for home in write_replicas if home != self._ports.number]
 
-        def question(number: int) -> Message:
+        def question(number: int) -> PeerMessage:
             return HoldsAsk(number, COLLECT_TIMEOUT_MS, version, entries, stamp)
 
         found: dict[int, HoldsReply] = await answers(self._peers, others, question, COLLECT_TIMEOUT_MS)

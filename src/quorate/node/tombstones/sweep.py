@@ -56,10 +56,9 @@ from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.dynamo.versions.record_types import NO_BALLOT
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import admission, answers, pause, run, survive
 from quorate.node.consensus.registers import decode_register, pending_in
-from quorate.node.messages import Message
 from quorate.node.storage import NodeStorage
 from quorate.node.tombstones.collector import TombstoneCollector
 from quorate.node.tombstones.messages import HoldsAsk
@@ -418,7 +417,7 @@ class Sweep:
 
     async def _ask_holders(self, write_replicas: tuple[int, ...], batch: list[Entry], version: int) -> None:
 
-        def question(number: int) -> Message:
+        def question(number: int) -> PeerMessage:
             return HoldsAsk(number, COLLECT_TIMEOUT_MS, version, batch)
 
         replies = await answers(self._peers, write_replicas, question, COLLECT_TIMEOUT_MS)
@@ -456,7 +455,7 @@ class Sweep:
             if sum(reply.status == Status.ABSENT for reply in found.values()) < len(write_replicas):
                 return False
 
-        def question(number: int) -> Message:
+        def question(number: int) -> PeerMessage:
             return Write(number, COLLECT_TIMEOUT_MS, version, key, body, bucket.flags)
 
         replies = await answers(self._peers, write_replicas, question, COLLECT_TIMEOUT_MS)

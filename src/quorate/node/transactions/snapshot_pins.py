@@ -100,7 +100,7 @@ class SnapshotPins:
     def _on_question(self, member: int, message: Question, age_ms: float) -> None:
         self._answer(message, partial(self._ports.transport.send, member))
 
-    def _answer(self, message: Question, reply: Callable[[Message], object]) -> None:
+    def _answer(self, message: Question, reply: Callable[[PeerMessage], object]) -> None:
         share = self._shares.get(message.snapshot)
         if share is not None:
             share.used_ms = self._ports.clock.monotonic_ms()
@@ -116,7 +116,7 @@ class SnapshotPins:
             self._begin(message.snapshot, message.bucket)
             self._pause.drain_for(message.snapshot, partial(self._on_drained, message.id, reply))
 
-    def _on_drained(self, question: int, reply: Callable[[Message], object], _: None) -> None:
+    def _on_drained(self, question: int, reply: Callable[[PeerMessage], object], _: None) -> None:
         reply(SnapshotReply(question, Status.OK, self._pause.is_drained))
 
     def _reckon(self) -> None:

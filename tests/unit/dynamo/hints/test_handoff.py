@@ -14,8 +14,7 @@ from quorate.dynamo.hints.handoff import HINT_TIMEOUT_MS
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
-from quorate.net.messages import Status
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage, Status
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -110,7 +109,7 @@ def test_a_refusal_is_not_success(status: Status) -> None:
     transmit = cluster.transmit
     refusing = True
 
-    def refuse(sender: int, target: int, message: Message) -> None:
+    def refuse(sender: int, target: int, message: PeerMessage) -> None:
         if refusing and isinstance(message, WriteReply):
             message = WriteReply(message.id, status)
         transmit(sender, target, message)
@@ -225,7 +224,7 @@ def test_a_hint_that_its_home_never_takes_holds_up_no_other() -> None:
     cluster = with_hints(2 * HINTS_IN_FLIGHT_MAX)
     transmit = cluster.transmit
 
-    def losing(sender: int, target: int, message: Message) -> None:
+    def losing(sender: int, target: int, message: PeerMessage) -> None:
         if not (isinstance(message, Write) and message.key.endswith(b"k0003")):
             transmit(sender, target, message)
 

@@ -18,9 +18,9 @@ from quorate.dynamo.repair.exchange import FILL_SETTLE_PARTITIONS_MIN, SETTLE_MS
 from quorate.dynamo.repair.messages import BlockReply, FillKeys, LeafKeysReply, TreeRoots, WriteBlock
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import decode_record, encode_record
-from quorate.net.codec import encode_messages, weigh
-from quorate.net.messages import Status
-from quorate.node.messages import Message
+from quorate.net.codec import encode_messages
+from quorate.net.messages import PeerMessage, Status
+from quorate.node.messages import CODEC
 from quorate.node.store import Admin, MembershipChange
 from tests.unit.bootstrap_cluster import come_back_empty, until_filled
 from tests.unit.bucket_commands import restore
@@ -73,7 +73,7 @@ def test_a_new_member_gets_blocks() -> None:
 @pytest.mark.extended
 def test_other_replicas_leave_it_to_a_new_member_to_fetch_its_records() -> None:
     class Slow(MembershipCluster):
-        def transmit(self, sender: int, target: int, message: Message) -> None:
+        def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
             if not isinstance(message, FillKeys):
                 super().transmit(sender, target, message)
 
@@ -114,7 +114,7 @@ def test_a_write_that_overtakes_a_block_is_kept_and_a_damaged_record_is_not_sent
     genuine = cluster.transmit
     overtaken: list[bytes] = []
 
-    def transmit(sender: int, target: int, message: Message) -> None:
+    def transmit(sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, LeafKeysReply) and target == 3 and len(message.records) > EXCHANGE_RECORDS_MAX:
             overtaken.append(message.records[0][0])
             plant(cluster, 3, overtaken[-1][4:], record_of(b"concurrent", member=2))
@@ -210,7 +210,7 @@ def test_a_block_takes_no_more_on_the_wire_than_it_weighs() -> None:
     key, block = bytes(STORAGE_KEY_BYTES_MAX), [(bytes(300), bytes(1 << 16))] * BLOCK_RECORDS_MAX
     reply = LeafKeysReply(1 << 62, Status.OK, block, [key] * EXCHANGE_KEYS_MAX, key)
     for message in (reply, WriteBlock(1 << 62, 1_000, 1 << 62, msgspec.msgpack.encode(block))):
-        assert len(encode_messages([message])) <= weigh(message)
+        assert len(encode_messages([message])) <= CODEC.weigh(message)
 
 
 def test_waiting_blocks_are_bounded() -> None:

@@ -17,7 +17,7 @@ from quorate.dynamo.repair.exchange import SETTLE_MS
 from quorate.dynamo.repair.messages import LeafKeys, LeafKeysReply, TreeSums
 from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.record import Record, Sibling, decode_record
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
 from tests.unit.exchange_cluster import (
     MOVED,
     ROOTS,
@@ -142,7 +142,7 @@ def test_a_wiped_peer_is_filled() -> None:
     in_flight = most = 0
     genuine = cluster.transmit
 
-    def transmit(sender: int, target: int, message: Message) -> None:
+    def transmit(sender: int, target: int, message: PeerMessage) -> None:
         nonlocal in_flight, most
         in_flight += isinstance(message, Write) - isinstance(message, WriteReply)
         most = max(most, in_flight)

@@ -21,8 +21,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.repair.messages import LeafKeys, LeafKeysReply, TreeRoots, TreeRootsReply, TreeSums, TreeSumsReply
 from quorate.dynamo.versions.record import encode_record
-from quorate.net.messages import Status
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage, Status
 from quorate.storage.envelope import unpack
 from tests.unit.exchange_cluster import (
     damage,
@@ -56,7 +55,7 @@ def keys_reply(cluster: SmallCluster, number: int, question: LeafKeys) -> LeafKe
 
 def test_bad_questions_cost_the_peer_its_connection() -> None:
     cluster = SmallCluster(size=2)
-    bad: list[Message] = [
+    bad: list[PeerMessage] = [
         TreeRoots(1, 1_000, 1, 2, [1, 2], b"\0" * 8),
         TreeRoots(1, 1_000, 1, 2, [16], b"\0" * 8),
         TreeRoots(1, 1_000, 1, 2, [-1], b"\0" * 8),
@@ -160,12 +159,12 @@ def test_what_a_peer_gets_is_in_the_senders_log_before_it_leaves() -> None:
     receive, transmit = node.on_message, cluster.transmit
     left: list[bytes] = []
 
-    def on_message(member: int, message: Message, age_ms: float) -> None:
+    def on_message(member: int, message: PeerMessage, age_ms: float) -> None:
         if isinstance(message, LeafKeysReply):
             plant(cluster, 1, b"k", newer)
         receive(member, message, age_ms)
 
-    def leaves(sender: int, target: int, message: Message) -> None:
+    def leaves(sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, Write):
             assert unpack(place, cluster.engines[1].data[(Space.DATA, place)])[2] == message.body
             left.append(message.body)
@@ -233,7 +232,7 @@ def test_bytes_on_the_way_are_bounded_like_writes() -> None:
     sizes: list[int] = []
     most = 0
 
-    def counted(sender: int, target: int, message: Message) -> None:
+    def counted(sender: int, target: int, message: PeerMessage) -> None:
         nonlocal most
         if isinstance(message, Write):
             sizes.append(len(message.body))
@@ -264,7 +263,7 @@ def with_answers(
     places = sorted(held(cluster, 1))
     genuine = cluster.transmit
 
-    def transmit(sender: int, target: int, message: Message) -> None:
+    def transmit(sender: int, target: int, message: PeerMessage) -> None:
         genuine(sender, target, change(cluster, message) if isinstance(message, LeafKeysReply) else message)
 
     cluster.transmit = transmit  # type: ignore[method-assign]
@@ -320,7 +319,7 @@ def test_a_write_that_is_refused_leaves_its_partition_for_later() -> None:
         plant(cluster, 1, key, record_of(b"v"))
     genuine = cluster.transmit
 
-    def refuse(sender: int, target: int, message: Message) -> None:
+    def refuse(sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, WriteReply):
             message = WriteReply(message.id, Status.OVERLOADED)
         genuine(sender, target, message)

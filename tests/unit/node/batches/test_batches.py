@@ -13,7 +13,7 @@ from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.messages import Read, ReadReply, Write
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.node.batches.messages import (
     BATCH_REQUESTS_MAX,
     BATCHED_RECORD_BYTES_MAX,
@@ -22,7 +22,6 @@ from quorate.node.batches.messages import (
     WriteBatch,
     WriteBatchReply,
 )
-from quorate.node.messages import Message
 from tests.unit.small_cluster import SmallCluster
 
 KEYS = [b"k%d" % number for number in range(8)]
@@ -135,7 +134,7 @@ def test_a_key_that_the_coordinator_has_missed_leaves_the_batch_alone() -> None:
     cluster = stocked()
     transmit = cluster.transmit
 
-    def lose(sender: int, target: int, message: Message) -> None:
+    def lose(sender: int, target: int, message: PeerMessage) -> None:
         if target != 1 or not isinstance(message, Write | WriteBatch):
             transmit(sender, target, message)
 
@@ -177,7 +176,7 @@ def test_a_put_that_begins_in_a_commit_leaves_only_after_its_own() -> None:
     transmit = cluster.transmit
     stored: list[bool] = []
 
-    def look(sender: int, target: int, message: Message) -> None:
+    def look(sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, WriteBatch):
             stored.extend(cluster.bodies(write[1][4:])[0] == write[2] for write in message.writes)
         transmit(sender, target, message)
@@ -261,7 +260,7 @@ def test_a_reply_that_raises_holds_up_no_other() -> None:
         lambda number: ReadBatchReply(number + 1, Status.OK, []),
     ],
 )
-def test_a_reply_that_fits_no_batch_is_refused(reply: Callable[[int], Message]) -> None:
+def test_a_reply_that_fits_no_batch_is_refused(reply: Callable[[int], PeerMessage]) -> None:
     cluster = stocked()
     replies = start(cluster, gets())
     cluster.world.run(0.5)

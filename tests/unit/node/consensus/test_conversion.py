@@ -12,11 +12,11 @@ from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.quorum.requests import GetRequest, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record_types import Ballot
+from quorate.net.messages import PeerMessage
 from quorate.node.consensus.registers import decode_register, joined
 from quorate.node.crdt.changes import ADD, IF_ABSENT, Change
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.listing.messages import ScanReply
-from quorate.node.messages import Message
 from quorate.node.store import Admin
 from tests.unit.conversion_cluster import ConversionCluster, beside_a_plan
 from tests.unit.exchange_cluster import stored_key
@@ -75,9 +75,9 @@ def test_a_bucket_that_wrote_to_fewer_than_a_majority_is_filled_before_a_majorit
 class HeldWrites(ConversionCluster):
     """Writes between replicas wait in `held` while that is a list."""
 
-    held: list[tuple[int, int, Message]] | None = None
+    held: list[tuple[int, int, PeerMessage]] | None = None
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         if self.held is not None and isinstance(message, Write):
             self.held.append((sender, target, message))
         else:

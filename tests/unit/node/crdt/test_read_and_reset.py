@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from quorate.dynamo.quorum.messages import ReadReply, Write
+from quorate.net.messages import PeerMessage
 from quorate.node.leases.messages import LeaseAsk
-from quorate.node.messages import Message
 from quorate.node.regions.messages import FarWrite
 from tests.unit.redis_cluster import AP, EU, US, Regions, TaggedCluster, hold_back, is_refused, on_key, reply_of, send
 from tests.unit.takes import work_through_faults
@@ -141,7 +141,7 @@ def test_a_drain_leaves_the_first_region_a_receipt_for_a_getdel_in_doubt() -> No
     cluster.call(EU[0], on_key("INCRBY @ 5; wait 500; PING"))
     transmit = cluster.transmit
 
-    def keep_in_region(sender: int, target: int, message: Message) -> None:
+    def keep_in_region(sender: int, target: int, message: PeerMessage) -> None:
         if not (sender in US and target not in US and isinstance(message, (FarWrite, Write))):
             transmit(sender, target, message)
 

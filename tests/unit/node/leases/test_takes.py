@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from quorate.dynamo.quorum.messages import Write
+from quorate.net.messages import PeerMessage
 from quorate.node.leases.messages import LeaseAsk
-from quorate.node.messages import Message
 from quorate.node.regions.messages import FarWrite
 from tests.unit.redis_cluster import AP, EU, US, Regions, TaggedCluster, hold_back, is_refused, on_key, send
 
@@ -162,7 +162,7 @@ class LaggingRegions(Regions):
 
     lags = False
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         if not (self.lags and target in US and sender not in US and isinstance(message, (FarWrite, Write))):
             super().transmit(sender, target, message)
 

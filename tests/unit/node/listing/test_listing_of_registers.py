@@ -7,8 +7,8 @@ import pytest
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.net.messages import PeerMessage
 from quorate.node.consensus.messages import RegisterAccept
-from quorate.node.messages import Message
 from quorate.node.store import KeysPage, KeysRequest
 from tests.unit.small_cluster import SmallCluster
 
@@ -26,10 +26,10 @@ class Cluster(SmallCluster):
 
     def __init__(self) -> None:
         self.deaf: list[int] = []
-        self.sent: list[Message] = []
+        self.sent: list[PeerMessage] = []
         super().__init__(3, defaults=BucketProperties(conflicts="none", strict=True))
 
-    def transmit(self, sender: int, target: int, message: Message) -> None:
+    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         self.sent.append(message)
         if not (target in self.deaf and isinstance(message, RegisterAccept)):
             super().transmit(sender, target, message)

@@ -13,8 +13,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.repair.messages import LeafKeysReply
-from quorate.net.messages import Status
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage, Status
 from quorate.node.peers.messages import Introduction, IntroductionReply, StoreState
 from quorate.node.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.node.tombstones.stamps import make_stamp
@@ -164,7 +163,7 @@ def test_a_crash_half_way_begins_anew() -> None:
     transmit = cluster.transmit
     answered: list[int] = []
 
-    def one_answer(sender: int, target: int, message: Message) -> None:
+    def one_answer(sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, HoldsReply):
             answered.append(sender)
         if not isinstance(message, HoldsReply) or len(answered) <= 2:

@@ -10,9 +10,8 @@ from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.quorum.requests import GetResult, PutResult
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import run
-from quorate.node.messages import Message
 from quorate.node.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.storage.envelope import digest_of, pack
 from tests.unit.collecting import lose_hints
@@ -193,7 +192,7 @@ def test_the_only_copy_is_handed_over_before_it_is_forgotten() -> None:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("status", [Status.FENCED, None])
 @pytest.mark.parametrize("refused", [HoldsAsk, Write])
-def test_what_a_replica_does_not_take_is_kept(refused: type[Message], status: Status | None) -> None:
+def test_what_a_replica_does_not_take_is_kept(refused: type[PeerMessage], status: Status | None) -> None:
     """One replica says nothing to the offer, or that it lacks the record, and then does not take it."""
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"k", b"v")
@@ -202,7 +201,7 @@ def test_what_a_replica_does_not_take_is_kept(refused: type[Message], status: St
     transmit = cluster.transmit
     asked: list[type] = []
 
-    def refusing(sender: int, target: int, message: Message) -> None:
+    def refusing(sender: int, target: int, message: PeerMessage) -> None:
         if target != write_replicas[1] or not isinstance(message, (HoldsAsk, Write)):
             transmit(sender, target, message)
             return
@@ -236,7 +235,7 @@ def test_the_status_tells_how_far_it_is() -> None:
 
 
 @pytest.mark.parametrize("held", [HoldsReply, WriteReply])
-def test_what_was_offered_by_one_ring_is_not_forgotten_by_the_next(held: type[Message]) -> None:
+def test_what_was_offered_by_one_ring_is_not_forgotten_by_the_next(held: type[PeerMessage]) -> None:
     """By the next one this node may keep the record again, and may count as filled with it already."""
     cluster = SmallCluster(options=OPTIONS)
     write_replicas, leaver = cluster.preference_list(b"k")[0][:2], cluster.preference_list(b"k")[0][2]
@@ -246,10 +245,10 @@ def test_what_was_offered_by_one_ring_is_not_forgotten_by_the_next(held: type[Me
     lose_hints(cluster, leaver)
     lowered(cluster, 2)
     transmit = cluster.transmit
-    late: list[tuple[int, int, Message]] = []
+    late: list[tuple[int, int, PeerMessage]] = []
     kinds = [held]
 
-    def holding(sender: int, target: int, message: Message) -> None:
+    def holding(sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, tuple(kinds)) and target == leaver:
             late.append((sender, target, message))
         else:

@@ -11,9 +11,8 @@ from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, decode_record
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import run
-from quorate.node.messages import Message
 from quorate.node.tombstones.messages import Collect, CollectAsk, CollectReply
 from quorate.node.tombstones.stamp_store import PREFIX as STAMPS
 from quorate.storage.documents import opened
@@ -79,13 +78,13 @@ def test_while_one_replica_is_away_nothing_is_collected_however_long() -> None:
 
 
 @pytest.mark.parametrize("silent", [CollectAsk, CollectReply])
-def test_a_question_or_an_answer_that_is_lost_is_no_proof(silent: type[Message]) -> None:
+def test_a_question_or_an_answer_that_is_lost_is_no_proof(silent: type[PeerMessage]) -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
     transmit = cluster.transmit
 
-    def losing(sender: int, target: int, message: Message) -> None:
+    def losing(sender: int, target: int, message: PeerMessage) -> None:
         if not (isinstance(message, silent) and write_replicas[1] in (sender, target)):
             transmit(sender, target, message)
 
@@ -231,7 +230,7 @@ def test_who_missed_the_removal_is_told_again_and_twice_does_no_harm() -> None:
     transmit = cluster.transmit
     lost: list[int] = []
 
-    def losing(sender: int, target: int, message: Message) -> None:
+    def losing(sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, CollectReply) and any(isinstance(m, Collect) for _, _, m in cluster.sent) and not lost:
             lost.append(sender)  # It is done there, and the first node does not hear of it.
         else:
@@ -252,7 +251,7 @@ def test_a_replica_that_missed_it_brings_back_a_tombstone_and_no_value() -> None
     cluster.wait(hours=GRACE_HOURS + 1)
     transmit = cluster.transmit
 
-    def losing(sender: int, target: int, message: Message) -> None:
+    def losing(sender: int, target: int, message: PeerMessage) -> None:
         if not (isinstance(message, Collect) and target == write_replicas[2]):
             transmit(sender, target, message)
 

@@ -35,7 +35,7 @@ from quorate.base.ports import Clock
 from quorate.base.steps import Wait
 from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.record import Record, decode_record
-from quorate.node.messages import Message
+from quorate.net.messages import PeerMessage
 from quorate.node.pages.layout import is_paged, may_be_paged, roots_of
 from quorate.node.pages.merge import SHORT_MERGE_STEPS, Merge, merging, synced
 from quorate.node.pages.messages import PagesPush
@@ -118,7 +118,7 @@ class PageStore:
         """`node.pages.replica.transfer.PageTransfer.fetch`"""
         self._staged: dict[bytes, tuple[dict[bytes, None], float]] = {}
         """Storage key → trees that no record names yet, and until when they stay."""
-        self.defer: Callable[[int, Message, float, PagesMissing], None] = _ignore
+        self.defer: Callable[[int, PeerMessage, float, PagesMissing], None] = _ignore
         """Fetch the pages that a member's message needs, and deliver it again. The number is its age."""
         self.supply: Callable[[PagesMissing, int, Callable[[bool], None]], None] = _ignore
         """`node.pages.replica.transfer.PageTransfer.supply`"""
@@ -336,7 +336,7 @@ class PageStore:
         if len(self._selections) > PAGE_FETCHES_MAX:
             del self._selections[next(iter(self._selections))]
 
-    def defers(self, member: int, message: Message, age_ms: float, key: bytes, body: bytes) -> bool:
+    def defers(self, member: int, message: PeerMessage, age_ms: float, key: bytes, body: bytes) -> bool:
         """True if the record in `message` needs pages or a long merge. The message comes again when it is ready."""
         try:
             missing = self.lacking(key, body)

@@ -31,9 +31,8 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.messages import WriteReply
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record_types import Record
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import answer, pause, run
-from quorate.node.messages import Message
 from quorate.node.pages.members import TOO_MUCH
 from quorate.node.pages.messages import PagesAsk, PagesOffer, PagesReply
 from quorate.node.pages.missing import LongMerge, PagesMissing
@@ -118,7 +117,7 @@ class PageTransfer:
 
         self.fetch(message.key, message.roots, member, done)
 
-    def _defer(self, member: int, message: Message, age_ms: float, missing: PagesMissing) -> None:
+    def _defer(self, member: int, message: PeerMessage, age_ms: float, missing: PagesMissing) -> None:
         clock, disconnections = self._ports.clock, self._disconnections.get(member)
         came_ms = clock.monotonic_ms()
 
