@@ -20,12 +20,12 @@ from quorate.node.peers.incarnations import Greeting
 LIMITED_BY_THE_FRAME = [
     "Record.clock",
     "Record.siblings",
-    "Record.cells",
+    "Record.elements",
     "Context.clock",
     "Intent.version",
     "Step.keys",
     "GetResult.siblings",
-    "Collection.cells",
+    "Collection.elements",
 ]
 """A record that was once accepted must always be able to travel."""
 CHECKED_AS_A_WHOLE = ["BucketTable", "BucketSettings"]

@@ -83,10 +83,10 @@ class Receipts:
         members = list(dict.fromkeys([one for side in sides for one in side]))
         return answers_until(ports, peers, members, question, timeout_ms, suffice, ask_self=self._answer)
 
-    def _on_request(self, member: int, message: Message, age_ms: float) -> None:
+    def _on_request(self, member: int, message: PeerMessage, age_ms: float) -> None:
         self._answer(message, partial(self._node.peers.send, member))
 
-    def _answer(self, message: Message, reply: Callable[[ReceiptsReply], object]) -> None:
+    def _answer(self, message: PeerMessage, reply: Callable[[ReceiptsReply], object]) -> None:
         node, storage = self._node, self._node.storage
         assert isinstance(message, (ReceiptsWrite, ReceiptsAsk))
         number = message.id

@@ -247,7 +247,7 @@ class Listing:
             self._stop(node.peers.failure("unavailable", "the keys could not be listed in time", list(self._silent)))
             return
         gather = GatherOperation(node.peers, remaining_ms, self._merge)
-        questions: dict[int, Message] = {}
+        questions: dict[int, PeerMessage] = {}
         for member, wanted in positions.items():
             message = Scan(
                 gather.id,

@@ -21,7 +21,7 @@ from quorate.dynamo.ring.regions import tokens_by_member
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Record, decode_record
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.node.context import NodeContext
 from quorate.node.crdt.elements import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, elements_of_type
 from quorate.node.expiry.key_epochs import key_epoch_of

@@ -11,10 +11,9 @@ from quorate.base.errors import Overloaded, StorageError
 from quorate.base.keyspace import storage_key
 from quorate.base.ports import Pin
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
-from quorate.net.messages import Status
+from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait
 from quorate.node.context import NodeContext
-from quorate.node.messages import Message
 from quorate.node.pages.replica.logged_pin import LoggedPin
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.messages import SnapshotRead, SnapshotReply, SnapshotRows, SnapshotStep
