@@ -1,12 +1,12 @@
-"""Keeps the free space that RocksDB needs for its flushes and merges. If one of those fails, so does every later write.
+"""Watches the free disk space, and makes the node read-only before a write could fail. Then all later writes would.
 
-A disk fills in two stages. Near the reserve, the node coordinates no write that adds data, but still stores what other
-coordinators send. So if all disks fill together, clients can still delete. Within the reserve, the node stores nothing.
+A disk fills in two stages. Near the *reserve* that the engine needs for its flushes and compactions, the node
+coordinates no write that adds data, but still stores what other coordinators send. So if all disks fill together,
+clients can still delete. Within the reserve, or below a fixed share of the disk, the node stores nothing.
 """
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
 from collections.abc import Callable
@@ -16,12 +16,14 @@ from msgspec.structs import replace
 
 from quorate.base.errors import StorageError
 from quorate.base.limits import MIB
+from quorate.base.node_ports import Ports
 from quorate.base.read_only import Cause, ReadOnlyMode
+from quorate.dynamo.ring.view import ClusterView
 from quorate.node.membership.workers import split_worker_name
-from quorate.node.node import Node
 from quorate.node.reports.compaction import Room
 
-CHECK_INTERVAL_S: Final = 0.1
+CHECK_INTERVAL_MS: Final = 1_000
+RESERVE_CHECK_INTERVAL_MS: Final = 100
 SLACK_BYTES: Final = 64 * MIB
 """Extra room for the writes that arrive between two checks. On a small disk, it is a sixteenth of the disk instead."""
 DELETES_SHARE: Final = 0.01
@@ -51,18 +53,52 @@ def keep_reserve(read_only_mode: ReadOnlyMode, room: Room, free_fraction_min: fl
             log.info("the disk has enough free space again; accepting writes")
 
 
-async def follow_room(node: Node, measure: Callable[[], Room]) -> None:
-    """Run as a task while the store is open."""
-    while True:
-        with contextlib.suppress(StorageError):  # The node's own check of the disk reports it.
-            room = measure()
-            shared = replace(room, needed_bytes=room.needed_bytes * _workers_beside(node))
-            keep_reserve(node.read_only_mode, shared, node.ports.options.disk_free_fraction_min)
-        await asyncio.sleep(CHECK_INTERVAL_S)
+class DiskWatch:
+    """Checks the disk periodically. It calls `on_failed` if the store's directory is gone or unreadable."""
+
+    def __init__(
+        self, ports: Ports, view: ClusterView, read_only_mode: ReadOnlyMode, on_failed: Callable[[StorageError], None]
+    ) -> None:
+        self._ports = ports
+        self._view = view
+        self._read_only_mode = read_only_mode
+        self._on_failed = on_failed
+        self._stopped = False
+        self.measure_room: Callable[[], Room] | None = None
+        """Measures the disk for an engine that needs a reserve. Set it before the node starts."""
+
+    def check(self) -> None:
+        """Enter or leave read-only mode according to the free space, and schedule the next check."""
+        if self._stopped:
+            return
+        minimum = self._ports.options.disk_free_fraction_min
+        try:
+            _keep_share(self._read_only_mode, self._ports.engine.free_fraction(), minimum)
+        except StorageError as error:
+            self._on_failed(error)
+            return
+        if self.measure_room is not None:
+            with contextlib.suppress(StorageError):  # If the disk has failed, the next check reports it.
+                room = self.measure_room()
+                shared = replace(room, needed_bytes=room.needed_bytes * self._workers_on_disk())
+                keep_reserve(self._read_only_mode, shared, minimum)
+        interval_ms = CHECK_INTERVAL_MS if self.measure_room is None else RESERVE_CHECK_INTERVAL_MS
+        self._ports.scheduler.call_later(interval_ms, self.check)
+
+    def stop(self) -> None:
+        self._stopped = True
+
+    def _workers_on_disk(self) -> int:
+        """Return the number of workers that share this host's disk, all of which may compact at the same time."""
+        members = self._view.ring.members
+        host = next((member.host for member in members if member.number == self._ports.number), None)
+        return max(1, sum(member.host == host and split_worker_name(member.name) is not None for member in members))
 
 
-def _workers_beside(node: Node) -> int:
-    """Return the number of workers that share this host's disk, all of which may compact at the same time."""
-    members = node.view.ring.members
-    host = next((member.host for member in members if member.number == node.ports.number), None)
-    return max(1, sum(member.host == host and split_worker_name(member.name) is not None for member in members))
+def _keep_share(read_only_mode: ReadOnlyMode, free: float, minimum: float) -> None:
+    if free < minimum:
+        reason = f"the disk is full: {free:.1%} free, and writes need {minimum:.1%}"
+        if read_only_mode.enter(Cause.DISK_FULL, reason):
+            log.error("not accepting writes: %s", reason)
+    elif free > minimum * 1.5 and read_only_mode.lift(Cause.DISK_FULL):
+        log.info("the disk has enough free space again; accepting writes")

@@ -69,6 +69,7 @@ from quorate.node.consensus.votes import RegisterVotes
 from quorate.node.crdt import open_puts
 from quorate.node.crdt.early_results import Forwarder
 from quorate.node.crdt.messages import EarlyResult, PartialWrite, ReadAfterPuts
+from quorate.node.disk_space import DiskWatch
 from quorate.node.expiry.forward import serve_forwarded
 from quorate.node.expiry.messages import ForwardExpiry
 from quorate.node.indexes.service import IndexService
@@ -115,7 +116,6 @@ from quorate.node.transactions.snapshot_service import SnapshotService
 
 log = logging.getLogger(__name__)
 
-DISK_CHECK_INTERVAL_MS = 1_000
 FORWARDS_SEEN_MAX = 65_536
 """Forwarded puts that are remembered, the oldest forgotten first: more than arrive within a deadline."""
 
@@ -144,6 +144,7 @@ class Node:
             ports, founding, newborn, new_cluster, self._is_connected_with_any, self.on_disk_failed
         )
         self.view = view = rings.view
+        self.disk_watch = DiskWatch(ports, view, read_only_mode, self.on_disk_failed)
         self.peers = peers = Peers(ports, read_only_mode, view)
         self.load = load = Load(ports, peers)
         self.storage = storage = NodeStorage(ports, read_only_mode, view, load.background, self.on_disk_failed)
@@ -210,7 +211,7 @@ class Node:
         self.recovery.start()
         self.dropped_buckets.on_ring()
         self._vacant_buckets.on_ring()
-        self._check_disk()
+        self.disk_watch.check()
         self.storage.epochs.start(ready)
 
     def _mark_receipts(self) -> None:
@@ -221,7 +222,7 @@ class Node:
 
     def stop(self) -> None:
         """Write what is queued, and the hash trees. The assembly closes the transport before and the engine after."""
-        self._stopped = True
+        self.disk_watch.stop()
         self.anti_entropy.stop()
         self.sweep.stop()
         self.coordinator.late_attempts.stop()
@@ -519,7 +520,6 @@ class Node:
             self.readiness.lacking,
         )
         self._make_pages()
-        self._stopped = False
 
     def _make_pages(self) -> None:
         self.page_transfer = PageTransfer(self.ports, self.read_only_mode, self.view, self.peers, self.storage.pages)
@@ -649,22 +649,3 @@ class Node:
         if len(seen) > FORWARDS_SEEN_MAX:
             seen.popitem(last=False)  # A plain dict would scan all removed entries to find its first.
         return True
-
-    def _check_disk(self) -> None:
-        """Stop taking writes before the disk is full, and go on when there is room again; stop for good if the store's
-        directory is gone."""
-        if self._stopped:
-            return
-        minimum = self.ports.options.disk_free_fraction_min
-        try:
-            free = self.ports.engine.free_fraction()
-        except StorageError as error:
-            self.on_disk_failed(error)
-            return
-        if free < minimum:
-            reason = f"the disk is full: {free:.1%} free, and writes need {minimum:.1%}"
-            if self.read_only_mode.enter(Cause.DISK_FULL, reason):
-                log.error("not accepting writes: %s", reason)
-        elif free > minimum * 1.5 and self.read_only_mode.lift(Cause.DISK_FULL):
-            log.info("the disk has enough free space again; accepting writes")
-        self.ports.scheduler.call_later(DISK_CHECK_INTERVAL_MS, self._check_disk)

@@ -56,7 +56,6 @@ from quorate.dashboard.assets import load_assets
 from quorate.dynamo.ring.metadata import of_value, read_ring
 from quorate.dynamo.ring.ring import Member
 from quorate.net.handshake import Identity as PeerIdentity
-from quorate.node.disk_space import follow_room
 from quorate.node.membership.plans.losses import listed
 from quorate.node.messages import CODEC
 from quorate.node.node import Node
@@ -312,7 +311,6 @@ class NodeProcess:
             self._tasks += [
                 asyncio.create_task(self._healing.watch(node, self._store, self._stopping)),
                 asyncio.create_task(follow_backlog(node, self._store.write_backlog)),
-                asyncio.create_task(follow_room(node, self._store.space().room)),
             ]
 
     def _follow_level(self, node: Node, transport: TcpTransport) -> None:
@@ -402,6 +400,8 @@ class NodeProcess:
             own=self._standing.own,
             on_departed=lambda: self._on_departed(node),
         )
+        if self._store is not None:
+            node.disk_watch.measure_room = self._store.space().room
         transport.attach(node)
         return node
 
