@@ -49,8 +49,6 @@ class NodeStorage(Storage):
         self.new_versions = self.versions
         self.stamps = StampStore(engine, self.commits)
         self.receipts = CompletionStore(ports, self.commits)
-        self.first_actor = 0
-        """While this node writes without contact to any member, the oldest actor that it may use. Otherwise 0."""
         self.lone_spans = LoneSpans(ports, view, self)
         self.registers = RegisterStore(engine, self.commits, self.records, view, ports.options.sync_transactions)
         self.emptied = EmptiedNote(engine, view)
@@ -83,9 +81,6 @@ class NodeStorage(Storage):
             self.registers.learn(key, body, bucket.synced, callback, argument)
         else:
             self.records.merge(key, body, bucket.last_write_wins, bucket.synced, callback, argument)
-
-    def withholds_records(self) -> bool:
-        return self.withheld.may_hold_any()
 
     def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:
         return bucket.synced or (bucket.serialised and self.registers.syncs_copy(body))

@@ -9,6 +9,7 @@ from quorate.dynamo.quorum.second_round import told
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.dynamo.versions.record import Record
 from quorate.dynamo.versions.values import Values
+from quorate.net.messages import PeerMessage
 from quorate.node.crdt.arrivals import NOTHING_KNOWN, Arrivals
 from quorate.node.crdt.decoded_records import DecodedRecords
 from quorate.node.pages.conflicts import contest_if_paged
@@ -74,6 +75,9 @@ class NodeValues(Values):
 
     def fetch_pages(self, member: int, key: bytes, body: bytes) -> Wait[bool]:
         return self._pages.fetched(member, key, body)
+
+    def awaits_pages(self, member: int, message: PeerMessage, age_ms: float, key: bytes, body: bytes) -> bool:
+        return self._pages.defers(member, message, age_ms, key, body)
 
     def must_decode(self, body: bytes) -> bool:
         return has_list(siblings_in(body))

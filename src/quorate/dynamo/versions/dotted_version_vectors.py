@@ -152,14 +152,14 @@ def _content(sibling: Sibling) -> tuple[int, bytes, str, tuple[int, bool, int], 
         sibling.time,
         sibling.value,
         sibling.content_type,
-        _lifetime(sibling),
+        expiry_rank(sibling),
         sibling.operation,
         sibling.ended,
         sibling.deleted,
     )
 
 
-def _lifetime(sibling: Sibling) -> tuple[int, bool, int]:
+def expiry_rank(sibling: Sibling) -> tuple[int, bool, int]:
     """Of several lifetimes of one value the greatest counts. The kind has the count of its changes."""
     return (sibling.kind, sibling.expiry_ms == 0, sibling.expiry_ms)
 
@@ -219,7 +219,7 @@ def update(
         Sibling(actor, counter, time, value, content_type, kind, expiry_ms, operation, ended, deleted[-ENDED_MAX:])
     )
     if len(siblings) > 1:
-        siblings.sort(key=_dot)
+        siblings.sort(key=by_dot)
     return Record(clock, siblings, elements)
 
 
@@ -346,7 +346,7 @@ def change_expiry(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: b
     """
     siblings = [
         with_lifetime(sibling, expiry_ms, now_ms)
-        if _lives(sibling, now_ms) and (expiry_ms or bucket_has_ttl or not _is_permanent(sibling))
+        if is_live(sibling, now_ms) and (expiry_ms or bucket_has_ttl or not _is_permanent(sibling))
         else sibling
         for sibling in record.siblings
     ]
@@ -447,7 +447,7 @@ def with_shown(context: Context, siblings: list[Sibling]) -> Context:
 
 def operations_of(siblings: list[Sibling]) -> tuple[int, ...]:
     """The operation ids of the latest of them."""
-    return tuple([one.operation for one in sorted(siblings, key=_time_and_dot) if one.operation][-ENDED_MAX:])
+    return tuple([one.operation for one in sorted(siblings, key=by_time) if one.operation][-ENDED_MAX:])
 
 
 def without_unread_strings(seen: Context) -> Context:
@@ -566,7 +566,7 @@ def live_siblings(record: Record, now_ms: int) -> list[Sibling]:
         _end_together(siblings)
         if now_ms and _any_origin(siblings):
             siblings = _without_spared(siblings)
-    return [sibling for sibling in siblings if _lives(sibling, now_ms)]
+    return [sibling for sibling in siblings if is_live(sibling, now_ms)]
 
 
 def _without_spared(siblings: list[Sibling]) -> list[Sibling]:
@@ -599,7 +599,7 @@ def _end_together(siblings: list[Sibling]) -> None:
             first_to_end = sibling
 
 
-def _lives(sibling: Sibling, now_ms: int) -> bool:
+def is_live(sibling: Sibling, now_ms: int) -> bool:
     return sibling.kind != TOMBSTONE and not 0 < sibling.expiry_ms <= now_ms
 
 
@@ -627,12 +627,12 @@ def _representatives(siblings: list[Sibling]) -> list[Sibling]:
     chosen: dict[int, Sibling] = {}
     for sibling in siblings:
         rival = chosen.get(sibling.operation)
-        if sibling.operation and (rival is None or _lifetime(sibling) >= _lifetime(rival)):
+        if sibling.operation and (rival is None or expiry_rank(sibling) >= expiry_rank(rival)):
             chosen[sibling.operation] = sibling
     ends: dict[int, Sibling] = {}
     if any(sibling.ends for sibling in siblings):
         hidden: list[Sibling] = []
-        for sibling in sorted(siblings, key=_time_and_dot, reverse=True):
+        for sibling in sorted(siblings, key=by_time, reverse=True):
             if sibling.operation in ends:
                 hidden.append(sibling)
             else:
@@ -643,7 +643,7 @@ def _representatives(siblings: list[Sibling]) -> list[Sibling]:
 
 
 def _note_ends(ending: Sibling, siblings: list[Sibling], spared: int, ends: dict[int, Sibling]) -> None:
-    ends.update({one: ending for one in _ends_among(ending, siblings) if one != spared and one not in ends})
+    ends.update({one: ending for one in ends_among(ending, siblings) if one != spared and one not in ends})
 
 
 def _representative(sibling: Sibling, chosen: dict[int, Sibling], ends: dict[int, Sibling]) -> Sibling:
@@ -654,7 +654,7 @@ def _representative(sibling: Sibling, chosen: dict[int, Sibling], ends: dict[int
     return representative
 
 
-def _ends_among(ending: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
+def ends_among(ending: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
     """The operations that `ending` has ended, including those of `siblings` that it lists by name."""
     ends, ended = ending.ends, ending.ended
     for sibling in siblings:
@@ -666,7 +666,7 @@ def _ends_among(ending: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
 def winner(siblings: list[Sibling]) -> Sibling:
     """The one sibling that stays under last-write-wins: the latest, then the one with the highest dot."""
     assert siblings, "there is no winner among none"
-    return siblings[0] if len(siblings) == 1 else max(siblings, key=_time_and_dot)
+    return siblings[0] if len(siblings) == 1 else max(siblings, key=by_time)
 
 
 def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Record:
@@ -686,7 +686,7 @@ def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Recor
     kept = _winners(rivals)
     if keeps_losers or any_beaten(siblings):
         kept += _needed_losers(rivals, kept, keeps_losers)
-    kept.sort(key=_dot)
+    kept.sort(key=by_dot)
     return record if kept == siblings else Record(record.clock, kept, record.elements)
 
 
@@ -701,7 +701,7 @@ def _winners(siblings: list[Sibling]) -> list[Sibling]:
     if shown.operation != latest.operation:
         # Of its own attempts, other replicas have kept the latest.
         attempts = [one for one in siblings if one is shown or 0 < one.operation == shown.operation]
-        if ending := [one for one in attempts if latest.operation in _ends_among(one, [latest])]:
+        if ending := [one for one in attempts if latest.operation in ends_among(one, [latest])]:
             return [latest, winner(ending)]
     return [latest]
 
@@ -717,7 +717,7 @@ def _needed_losers(siblings: list[Sibling], winners: list[Sibling], with_names: 
     operations = {0, *[one.operation for one in winners]}
     skewed_from = winners[0].time - (CLOCK_SKEW_MAX_MS << LOGICAL_BITS)
     needed = []
-    for one in sorted(siblings, key=_time_and_dot, reverse=True):
+    for one in sorted(siblings, key=by_time, reverse=True):
         if one in winners:
             continue
         unknown = [entry for entry in one.ended if entry not in listed]
@@ -765,9 +765,9 @@ def lists_as_ended(record: Record, operation: int) -> bool:
     return False
 
 
-def _dot(sibling: Sibling) -> Dot:
+def by_dot(sibling: Sibling) -> Dot:
     return (sibling.actor, sibling.counter)
 
 
-def _time_and_dot(sibling: Sibling) -> tuple[int, Actor, int]:
+def by_time(sibling: Sibling) -> tuple[int, Actor, int]:
     return (sibling.time, sibling.actor, sibling.counter)

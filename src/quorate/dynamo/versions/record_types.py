@@ -97,6 +97,8 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
         return self.ended + self.deleted if self.kind == TOMBSTONE else self.ended
 
 
+_Actor = Annotated[int, Meta(ge=1)]
+_Counter = Annotated[int, Meta(ge=1, le=COUNT_MAX)]
 ElementName = Annotated[bytes, Meta(max_length=1 + ELEMENT_NAME_BYTES_MAX)]
 """The type that an element belongs to, as one byte, and its name there (`node.crdt.elements`)."""
 
@@ -116,9 +118,9 @@ class Mark(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
     """How much of a `Sum` a write has seen."""
 
     name: ElementName
-    actor: Actor
+    actor: _Actor
     run: Count
-    counter: Counter
+    counter: _Counter
     time: Count
     """These two are of the last increment that it has seen."""
     amount: Amount
@@ -153,7 +155,7 @@ class Paged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
     size_bytes: Count
     oldest: Count
     """The HLC time of the oldest element."""
-    writers: Annotated[tuple[tuple[Actor, Count, Count], ...], Meta(max_length=1 << 20)]
+    writers: Annotated[tuple[tuple[_Actor, Count, Count], ...], Meta(max_length=1 << 20)]
     """Each actor that has elements here, how many, and how many of them are sums."""
     fanout: Annotated[int, Meta(ge=2, le=1_024)]
     """The average number of rows in a page."""
@@ -161,7 +163,7 @@ class Paged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
 
 CHECKPOINTS_MAX: Final = 16
 """Of one sum. It gets several only from lifetimes that were set while its actor was out of touch."""
-Checkpoint = tuple[Counter, Count, Amount]
+Checkpoint = tuple[_Counter, Count, Amount]
 """The counter and HLC time of an increment, and the total of its run by then."""
 
 
@@ -179,7 +181,7 @@ class MarkTree(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=6):
     """Stands for a mark of each sum in `tree` that `seen` covers (`node.pages.mark_trees`)."""
 
     tree: Paged
-    seen: Annotated[tuple[Dot, ...], Meta(max_length=1 << 20)]
+    seen: Annotated[tuple[tuple[_Actor, _Counter], ...], Meta(max_length=1 << 20)]
     reset: bool
     """As a mark's."""
 
@@ -192,15 +194,15 @@ class Element(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """What one event has left in one element of a typed value: a hash's field, a set's member, a partial sum."""
 
     name: ElementName
-    actor: Actor
-    counter: Counter
+    actor: _Actor
+    counter: _Counter
     time: Count
     """As a sibling's."""
     value: StoredValue = None
     """Bytes, or None: what was assigned. A number or a `Sum`: what the actor has added here."""
 
     @property
-    def dot(self) -> Dot:
+    def dot(self) -> tuple[int, int]:
         return (self.actor, self.counter)
 
 

@@ -54,6 +54,8 @@ class Storage:
         self.versions = NewVersions(
             member=ports.number, epochs=self.epochs, hybrid_clock=self.hybrid_clock, clock=clock, view=view
         )
+        self.first_actor = 0
+        """A put must not continue an actor that is older than this. It is 0 unless the node is cut off."""
         self.began_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
         self.values = self._open_values(ports)
         self.records = RecordStore(ports, self.commits, self.cache, self.trees, self.hybrid_clock, self.values)
@@ -75,10 +77,6 @@ class Storage:
     def discards(self, key: bytes) -> bool:
         """True if the record under `key` belongs to a dropped bucket, and is no longer repaired."""
         return self._view.discards(key)
-
-    def withholds_records(self) -> bool:
-        """True if some records must not be passed on for now, so that this node takes no part in anti-entropy."""
-        return False
 
     def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:
         """True if a record from a repair or a transfer counts as stored only after an fsync."""
