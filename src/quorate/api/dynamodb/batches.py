@@ -104,6 +104,7 @@ async def batch_get_item(call: Call, request: Document) -> Document:
         if result is None or isinstance(result, Exception):
             unprocessed.setdefault(get.label, {**parts[get.label], "Keys": []})["Keys"].append(get.key)
             continue
+        meter.labels[get.table.name] = get.label
         meter.read(get.table, result.size, parts[get.label].get("ConsistentRead", False))
         if result.shown is not None:
             responses[get.label].append(result.shown)
@@ -179,6 +180,7 @@ async def batch_write_item(call: Call, request: Document) -> Document:
         if isinstance(result, Exception):
             unprocessed.setdefault(label, []).append(entry)
         else:
+            meter.labels[write.table.name] = label
             meter.write(write.table, result)
     metrics = collection_metrics(request, checked)
     return {

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from quorate.api.dynamodb.call import Document
-from quorate.api.dynamodb.shapes import one_of
+from quorate.api.dynamodb.shapes import ARNS, one_of
 from quorate.base.limits import KIB
 from quorate.data.tables.table import Index, Table
 from quorate.data.tables.values import Item, item_size
@@ -29,6 +29,8 @@ class Meter:
         self._units: dict[str, dict[tuple[str, str], float]] = {}
         """Table → (kind of index, name of index) → units. The table itself is listed under two empty strings."""
         self.is_wanted = self._detail != "NONE"
+        self.labels: dict[str, str] = dict(request.get(ARNS, ()))
+        """How the request has named each table, if not by its plain name. The reply names it in the same way."""
 
     def read(self, table: Table, size: int, consistent: bool, index: Index | None = None) -> None:
         units = max(1, -(-size // _READ_UNIT_BYTES))
@@ -63,7 +65,7 @@ class Meter:
 
     def _of_table(self, name: str) -> Document:
         parts = self._units[name]
-        document: Document = {"TableName": name, **self._amount(sum(parts.values()))}
+        document: Document = {"TableName": self.labels.get(name, name), **self._amount(sum(parts.values()))}
         for (kind, index), units in parts.items() if self._detail == "INDEXES" else ():
             if kind:
                 document.setdefault(f"{kind}SecondaryIndexes", {})[index] = self._amount(units)

@@ -21,17 +21,25 @@ ON_DEMAND_SINCE: Final = "OnDemandSinceMs"
 THROUGHPUT: Final = "ProvisionedThroughput"
 _ON_DEMAND_UNITS: Final = {"ReadCapacityUnits": 12_000, "WriteCapacityUnits": 4_000}
 """The warm throughput of a new on-demand table."""
-UNSUPPORTED: Final = (
-    "ResourcePolicy",
-    "ReplicaUpdates",
-    "MultiRegionConsistency",
-    "GlobalTableWitnessUpdates",
-    "GlobalTableSourceArn",
-    "GlobalTableSettingsReplicationMode",
-    "VectorIndexes",
-    "VectorIndexUpdates",
-)
-"""Parameters for features that Quorate lacks. A request that has one is refused."""
+_REGIONS: Final = "Give the cluster several regions instead. Every table is then stored in all of them"
+UNSUPPORTED: Final = {
+    "ResourcePolicy": "Give users rights to the table's bucket with `quorate user set` instead",
+    **dict.fromkeys(("ReplicaUpdates", "MultiRegionConsistency", "GlobalTableWitnessUpdates"), _REGIONS),
+    **dict.fromkeys(("GlobalTableSourceArn", "GlobalTableSettingsReplicationMode"), _REGIONS),
+    **dict.fromkeys(("VectorIndexes", "VectorIndexUpdates"), ""),
+}
+"""The parameters for features that Quorate lacks, each with the advice that its refusal gives."""
+ALTERNATIVES: Final = {
+    "Backup": "Use `quorate backup` and `quorate restore` instead",
+    "PointInTime": "Use `quorate backup` with `quorate restore`, or `quorate export`, instead",
+    "Export": "Use `quorate export` instead",
+    "Import": "Use `quorate import` instead, which reads DynamoDB's exports",
+    "GlobalTable": _REGIONS,
+    "Replica": _REGIONS,
+    "Kinesis": "Enable the table's stream instead",
+    "ResourcePolicy": UNSUPPORTED["ResourcePolicy"],
+}
+"""The advice for an unsupported operation, by a part of its name."""
 _SETTINGS: Final = ("BillingMode", THROUGHPUT, "OnDemandThroughput", "WarmThroughput", "TableClass")
 _UNITS_MAX: Final = 10**12
 _UNITS_PER_SHARD: Final = 1_000
@@ -136,9 +144,9 @@ def with_tags(table: Table, tags: Sequence[Document]) -> Table:
 
 
 def _check_supported(request: Document) -> None:
-    for parameter in UNSUPPORTED:
+    for parameter, advice in UNSUPPORTED.items():
         if parameter in request:
-            raise unsupported(parameter)
+            raise unsupported(parameter, advice)
     encryption = request.get("SSESpecification", {})
     if encryption.get("Enabled"):
         raise unsupported("SSESpecification", "Encrypt the disks of the nodes instead")

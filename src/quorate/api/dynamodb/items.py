@@ -101,9 +101,9 @@ async def checked_write(call: Call, parsed: Parsed) -> Write:
     if table.indexes:
         table.check_index_keys(_assigned(clauses), by_update=True)
     reports_item = request.get("ReturnValuesOnConditionCheckFailure") == "ALL_OLD"
-    only_deletes = {update.get("Action") for update in request.get("AttributeUpdates", {}).values()} == {"DELETE"}
+    creates = not clauses.actions or any(action.verb in ("SET", "ADD") for action in clauses.actions)
     is_retry = call.attempt is not None and call.attempt.is_retry
-    return Write(table, kind, item, clauses.condition, clauses.actions, reports_item, not only_deletes, is_retry)
+    return Write(table, kind, item, clauses.condition, clauses.actions, reports_item, creates, is_retry)
 
 
 def _assigned(clauses: Clauses) -> Item:
@@ -154,7 +154,7 @@ def _returned(wanted: str, write: Write, written: Written) -> Item | None:
         return None
     if wanted.startswith("ALL"):
         return item
-    return project(item, [one.path for one in write.actions if wanted == "UPDATED_OLD" or one.verb != "REMOVE"])
+    return project(item, [action.path for action in write.actions])
 
 
 _CONDITION: Final = {

@@ -46,7 +46,9 @@ def condition_of(request: Document, parameter: str) -> Node | None:
     for name, one in given.items():
         operator, values = _comparison(_expectation(name, one) if parameter == "Expected" else one)
         call = Call(_OPERATORS[operator][0], (Path((name,)), *map(Constant, values)))
-        conditions.append(Call("NOT", (call,)) if operator == "NOT_CONTAINS" else call)
+        if operator == "NOT_CONTAINS":  # Unlike `NOT contains(…)`, it is false for a missing attribute.
+            call = Call("AND", (Call("attribute_exists", call.operands[:1]), Call("NOT", (call,))))
+        conditions.append(call)
     return Call(request.get("ConditionalOperator", "AND"), tuple(conditions)) if conditions else None
 
 

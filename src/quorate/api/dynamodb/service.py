@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 from quorate.api.dynamodb import batches, items, queries, streams, tables, transactions
 from quorate.api.dynamodb.call import Call, Document, Operation
 from quorate.api.dynamodb.decoding import large_request, small_request
+from quorate.api.dynamodb.definitions import ALTERNATIVES
 from quorate.base.errors import Forbidden
 from quorate.base.failure import Failure
 from quorate.data.tables.errors import TableError
@@ -23,7 +24,6 @@ OPERATIONS: Final[dict[str, Operation]] = {
 """All operations, by the value of the `X-Amz-Target` header."""
 ACCESS_DENIED: Final = "AccessDeniedException"
 
-_PARTIQL: Final = ("ExecuteStatement", "ExecuteTransaction")
 _NAMESPACES: Final = {
     "ValidationException": "com.amazon.coral.validate",
     **dict.fromkeys(
@@ -95,6 +95,8 @@ async def _respond(call: Call, target: str, body: bytes) -> Reply:
 def _operation(target: str) -> Operation:
     operation = OPERATIONS.get(target)
     if operation is None:
-        what = "PartiQL" if target.endswith(_PARTIQL) else f"The operation {target[:128]}"
-        raise TableError("UnknownOperationException", f"{what} is not supported by Quorate")
+        advice = next((f". {advice}" for part, advice in ALTERNATIVES.items() if part in target), "")
+        raise TableError(
+            "UnknownOperationException", f"The operation {target[:128]} is not supported by Quorate{advice}"
+        )
     return operation

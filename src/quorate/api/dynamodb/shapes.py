@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from itertools import islice
+from types import MappingProxyType
 from typing import Any, Final, Literal
 
 import msgspec
@@ -22,6 +23,8 @@ _SHOWN_MAX: Final = 2_048
 _SHOWN_ELEMENTS_MAX: Final = 9
 _NAME: Final = re.compile(r"[a-zA-Z0-9_.-]+")
 TABLE_ARN: Final = re.compile(r"arn:aws[a-z-]*:dynamodb:[^:]*:[^:]*:table/([^/]+)")
+ARNS: Final = "ARNs"
+"""`checked_request` adds this member if a request asks for its capacity: the ARNs that it has used, by table name."""
 
 
 class Shape(msgspec.Struct, frozen=True):
@@ -47,6 +50,8 @@ class Shape(msgspec.Struct, frozen=True):
 class _Errors(list[str]):
     """The violated constraints that were found in one request."""
 
+    arns: Mapping[str, str] = MappingProxyType({})
+    """The ARNs that have been replaced so far, by table name."""
     elements = 0
     """The number of elements in the lists and maps that have been validated so far."""
 
@@ -79,6 +84,8 @@ def checked_request(shape: Shape, given: Any) -> dict[str, Any]:
         raise violations(next((error for error in errors if " at 'tableName' " in error), errors[0]))
     if errors:
         raise violations(*errors[:_ERRORS_MAX])
+    if errors.arns and "ReturnConsumedCapacity" in request:
+        request[ARNS] = errors.arns
     return request
 
 
@@ -137,7 +144,7 @@ def _checked(shape: Shape, value: Any, place: str, errors: _Errors) -> Any:
     if shape.members is not None:
         return _checked_members(shape, value, place and f"{place}.", errors)
     if shape.may_be_arn and (arn := TABLE_ARN.fullmatch(value)):
-        value = arn[1]
+        value, errors.arns = arn[1], {**errors.arns, arn[1]: value}
     if len(errors) < _ERRORS_MAX:
         for rule in _broken_rules(shape, value):
             errors.append(violation(shown(value, shape), place, rule))

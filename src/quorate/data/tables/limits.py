@@ -61,8 +61,6 @@ RESERVED_BYTES_MAX: Final = 160 * MIB
 """One request counts at most this much in the clients' memory, so that even the largest can run, one at a time."""
 PAGE_DECODED_BYTES_MAX: Final = 32 * MIB
 """A page ends early if its items take this much memory."""
-TRANSACTION_DECODED_BYTES: Final = 128 * MIB
-"""If the stored items of a transaction take more memory, `TRANSACTION_BYTES_MAX` applies to them too."""
 BATCH_JSON_BYTES_MAX: Final = 48 * MIB
 """The limit on the JSON in a batch's reply. Lists of small values take several times their item size as JSON."""
 ITEM_BYTES_PER_PAGE_BYTE: Final = 16

@@ -169,7 +169,7 @@ async def read(session: Session, head: Key, position: int, limit: int) -> tuple[
                 "The operation attempted to read past the oldest stream record in a shard.",
             )
         for raw in page.records[position % PAGE_POSITIONS :]:
-            if len(found) == limit or size >= limits.PAGE_BYTES_MAX:
+            if len(found) == limit or (found and size + len(raw) > limits.PAGE_BYTES_MAX):
                 return found, position
             found.append((position, _RECORDS.decode(raw)))
             position, size = position + 1, size + len(raw)

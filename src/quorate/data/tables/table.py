@@ -151,6 +151,14 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
             return item
         return self.key_attributes(item, index) | {name: item[name] for name in index.included if name in item}
 
+    def overflows_local_index(self, item: Item) -> bool:
+        """True if an item and its entry in one of the local indexes together exceed the size limit of an item."""
+        local = [index for index in self.indexes if index.local]
+        if not local or 2 * len(msgspec.json.encode(item)) <= limits.ITEM_BYTES_MAX:
+            return False
+        size, entries = item_size(item), [self.entry(item, index) for index in local]
+        return size + max([size if entry is item else item_size(entry) for entry in entries]) > limits.ITEM_BYTES_MAX
+
     # The following checks raise `TableError`.
 
     def check_key(self, key: Item) -> None:
@@ -168,6 +176,8 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
                 raise Mismatch(f"{INVALID_PARAMETER}Type mismatch for key {name} {types}")
         self._check_key_values(item)
         self.check_index_keys(item)
+        if self.indexes and self.overflows_local_index(item):
+            raise invalid(ITEM_TOO_LARGE)
 
     def check_index_keys(self, item: Item, by_update: bool = False) -> None:
         for index in self.indexes:

@@ -30,6 +30,8 @@ PUT, UPDATE, DELETE_ITEM, CHECK, EXPIRE = range(5)
 CONDITION_FAILED: Final = "ConditionalCheckFailedException"
 TRANSACTION_TOO_LARGE: Final = "Transaction request cannot be larger than 4 MB"
 _ATTEMPTS: Final = 3
+_ITEMS_THAT_FIT: Final = limits.TRANSACTION_BYTES_MAX // limits.ITEM_BYTES_MAX
+"""A transaction with at most this many items is always within its size limit, so its items need not be measured."""
 
 
 class Write(NamedTuple):
@@ -166,8 +168,7 @@ class _Transaction:
         self._looks_done = False
         """True if the latest run was cancelled, but is a retry whose results are already stored."""
         self._counted: set[Key] = set()
-        self._decoded_bytes = self._stored_bytes = 0
-        """The memory and the size of the large items that it has read, whose keys are `_counted`."""
+        """The keys of the large items whose memory has been reserved."""
 
     async def run(self, session: Session) -> list[Written] | None:
         # Transactions that name the same keys share one commit. So writers name only their shards' heads, if there are
@@ -228,7 +229,7 @@ class _Transaction:
     async def _decide(self, inside: Session) -> list[Written]:
         results: list[Written] = []
         errors: list[TableError | None] = []
-        olds, long_steps = [], inside.database.long_steps
+        olds, long_steps, size = [], inside.database.long_steps, 0
         for write, key in zip(self._writes, self._item_keys, strict=True):
             found = await inside.get(key)
             is_large = json_bytes(found) > limits.LONG_JSON_BYTES
@@ -243,28 +244,26 @@ class _Transaction:
                 results.append(Written(old, _after(write, old, is_met)))
                 errors.append(None)
             except TableError as error:
+                results.append(Written(old, old))
                 errors.append(error)
+            if len(self._writes) > _ITEMS_THAT_FIT:
+                size += max(map(item_size, results[-1]))
+                if size > limits.TRANSACTION_BYTES_MAX:
+                    raise invalid(TRANSACTION_TOO_LARGE)
         if any(errors):
             self._looks_done = all(map(_is_in_place, self._writes, olds))
             raise Cancelled(errors)
         return results
 
     async def _large_item(self, inside: Session, key: Key, found: GetResult) -> Item | None:
-        """Decode a stored item within the bounds on memory. Raises `TableError` or `Failed`."""
+        """Reserve the memory for a large item, and decode it. Raises `Failed` if there is no room."""
         await wait_to_decode(inside, found)
-        is_new = key not in self._counted  # The body may run several times.
-        if is_new:
+        if key not in self._counted:  # The body may run several times.
             size = await inside.database.long_steps.run(measured(found.siblings[-1].value))
             inside.reserve(size.decoded_bytes)
             self._counted.add(key)
-            self._decoded_bytes += size.decoded_bytes
             await inside.database.long_steps.wait()
-        item = decoded(found, ITEMS)
-        if is_new and len(self._writes) > 1:
-            self._stored_bytes += item_size(item)
-        if self._decoded_bytes > limits.TRANSACTION_DECODED_BYTES and self._stored_bytes > limits.TRANSACTION_BYTES_MAX:
-            raise invalid(TRANSACTION_TOO_LARGE)
-        return item
+        return decoded(found, ITEMS)
 
 
 def _is_in_place(write: Write, item: Item | None) -> bool:
@@ -291,7 +290,7 @@ def _after(write: Write, old: Item | None, is_met: bool) -> Item | None:
     if old is None and not write.creates:
         return None
     new = updated(old or write.item, write.actions)
-    if is_too_large(new):
+    if is_too_large(new) or (write.table.indexes and write.table.overflows_local_index(new)):
         raise invalid(TOO_LARGE)
     # Check only the changed attributes: an item that is older than an index may hold values that the index refuses.
     touched = {action.path.parts[0] for action in write.actions}

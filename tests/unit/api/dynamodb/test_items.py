@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.unit.table_cluster import Refused, TableCluster, item, value, values
+from tests.unit.table_cluster import TABLE, Refused, TableCluster, index, item, value, values
 
 KEY = item(pk="k")
 BEFORE = {"n": 5, "s": "apple", "l": [1, 2, 3], "m": {"a": {"b": 1}}, "ss": {"x", "y"}, "t": True, "z": None}
@@ -107,12 +107,60 @@ def test_the_legacy_parameters_work(table: TableCluster) -> None:
     assert stored(table, AttributesToGet=["l", "a.b", "s"]) == {"l": value([1, 2, 3, 4]), "a.b": value(1)}
 
 
-def test_only_a_legacy_update_that_deletes_leaves_an_item_absent(table: TableCluster) -> None:
+@pytest.mark.parametrize(
+    ("update", "creates"),
+    [
+        ({"AttributeUpdates": {"s": {"Action": "DELETE"}}}, False),
+        ({"UpdateExpression": "REMOVE s"}, False),
+        ({"UpdateExpression": "REMOVE s DELETE ss :a", **values(a={"x"})}, False),
+        ({"UpdateExpression": "REMOVE s ADD n :a", **values(a=1)}, True),
+        ({}, True),
+    ],
+)
+def test_an_update_that_only_removes_creates_no_item(table: TableCluster, update: Any, creates: bool) -> None:
     table.ask("DeleteItem", Key=KEY)
-    table.ask("UpdateItem", Key=KEY, AttributeUpdates={"s": {"Action": "DELETE"}})
-    assert stored(table) is None
-    table.ask("UpdateItem", Key=KEY, UpdateExpression="REMOVE s")
-    assert stored(table) == KEY
+    table.ask("UpdateItem", Key=KEY, **update)
+    assert (stored(table) is not None) == creates
+
+
+def test_the_legacy_not_contains_needs_the_attribute(table: TableCluster) -> None:
+    def count(name: str, member: str) -> int:
+        lacks = {name: {"ComparisonOperator": "NOT_CONTAINS", "AttributeValueList": [value(member)]}}
+        return table.ask("Scan", ScanFilter=lacks)["Count"]
+
+    assert [count("ss", "other"), count("ss", "x"), count("absent", "x")] == [1, 0, 0]
+
+
+def test_the_new_value_of_a_removed_element_is_the_one_that_has_moved_up(table: TableCluster) -> None:
+    reply = table.ask("UpdateItem", Key=KEY, UpdateExpression="REMOVE l[0], s", ReturnValues="UPDATED_NEW")
+    assert reply["Attributes"] == item(l=[2])
+
+
+def test_capacity_names_a_table_as_the_request_does(shared: TableCluster) -> None:
+    arn = shared.ask("DescribeTable")["Table"]["TableArn"]
+    for name in (arn, TABLE):
+        named = {"TableName": name, "Key": KEY}
+        for operation, request in [
+            *[(operation, named) for operation in ("GetItem", "UpdateItem", "Scan")],
+            ("BatchGetItem", {"RequestItems": {name: {"Keys": [KEY]}}}),
+            ("BatchWriteItem", {"RequestItems": {name: [{"PutRequest": {"Item": KEY}}]}}),
+            ("TransactGetItems", {"TransactItems": [{"Get": named}]}),
+            ("TransactWriteItems", {"TransactItems": [{"Delete": named}]}),
+        ]:
+            consumed = shared.ask(operation, ReturnConsumedCapacity="TOTAL", **request)["ConsumedCapacity"]
+            assert (consumed[0] if isinstance(consumed, list) else consumed)["TableName"] == name, operation
+
+
+def test_an_item_and_its_entry_in_a_local_index_share_the_size_limit() -> None:
+    cluster = TableCluster(1)
+    cluster.create({"pk": "S", "sk": "S", "r": "S"}, LocalSecondaryIndexes=[index("local", "pk", "r")])
+    key, large = item(pk="p", sk="s"), item(v="x" * 201 * 1024)
+    cluster.ask("PutItem", Item=key | item(r="r", v="x" * 199 * 1024))
+    with pytest.raises(Refused, match="size has exceeded"):
+        cluster.ask("PutItem", Item=key | large | item(r="r"))
+    cluster.ask("PutItem", Item=key | large)  # It is not in the index.
+    with pytest.raises(Refused, match="size to update"):
+        cluster.ask("UpdateItem", Key=key, UpdateExpression="SET r = sk")
 
 
 def test_capacity_follows_the_larger_of_the_old_and_new_item(shared: TableCluster) -> None:
@@ -179,6 +227,10 @@ def test_a_malformed_body_is_refused(shared: TableCluster, body: bytes) -> None:
     assert shared.send("GetItem", body)[0].status == 400
 
 
-def test_partiql_is_refused_by_name(shared: TableCluster) -> None:
-    with pytest.raises(Refused, match="PartiQL"):
-        shared.ask("DynamoDB_20120810.ExecuteStatement", Statement="SELECT 1")
+@pytest.mark.parametrize(
+    ("operation", "instead"),
+    [("CreateBackup", "quorate backup"), ("ImportTable", "quorate import"), ("CreateGlobalTable", "regions")],
+)
+def test_an_unsupported_operation_names_what_to_use_instead(shared: TableCluster, operation: str, instead: str) -> None:
+    with pytest.raises(Refused, match=f"{operation}.*{instead}"):
+        shared.ask(f"DynamoDB_20120810.{operation}")

@@ -41,6 +41,21 @@ def test_only_changes_are_recorded_in_the_chosen_view(view: str, images: list[st
     assert cluster.records(arn, kind="LATEST") == []
 
 
+def test_a_page_of_records_stays_below_a_megabyte() -> None:
+    cluster = TableCluster(1)
+    arn = cluster.create(**stream())["LatestStreamArn"]
+    for number in range(3):
+        cluster.ask("PutItem", Item=item(pk=str(number), v="x" * 390 * 1024))
+    assert len(cluster.ask("GetRecords", ShardIterator=first_iterator(cluster, arn))["Records"]) == 2
+    assert len(cluster.records(arn)) == 3
+
+
+def first_iterator(cluster: TableCluster, arn: str) -> str:
+    (shard,) = cluster.ask("DescribeStream", StreamArn=arn)["StreamDescription"]["Shards"]
+    place = {"StreamArn": arn, "ShardId": shard["ShardId"], "ShardIteratorType": "TRIM_HORIZON"}
+    return str(cluster.ask("GetShardIterator", **place)["ShardIterator"])
+
+
 @pytest.mark.extended
 def test_records_fill_pages_and_expire_after_a_day(cluster: TableCluster) -> None:
     arn = cluster.create(**stream())["LatestStreamArn"]

@@ -43,6 +43,18 @@ def test_a_token_applies_a_transaction_once_at_any_node_for_ten_minutes(cluster:
     assert cluster.ask("GetItem", Key=item(pk="a"))["Item"]["n"] == {"N": "6"}
 
 
+def test_the_stored_items_of_a_transaction_count_for_its_size() -> None:
+    cluster = TableCluster(1)
+    cluster.create()
+    for number in range(11):
+        cluster.ask("PutItem", Item=item(pk=str(number), body="x" * 390 * 1024))
+    entries = [add(str(number), 1) for number in range(11)]
+    with pytest.raises(Refused, match="4 MB"):
+        cluster.ask("TransactWriteItems", TransactItems=entries)
+    cluster.ask("TransactWriteItems", TransactItems=[*entries[1:], add("small", 1)])
+    assert sorted(one["n"]["N"] for one in cluster.items(ProjectionExpression="n") if one) == ["1"] * 11
+
+
 def test_a_batch_is_checked_before_its_first_write(cluster: TableCluster) -> None:
     cluster.create()
     for bad in (item(pk=1), item(pk="a")):
