@@ -55,6 +55,7 @@ CONSTANTS: Final = (
     "quorate/net/messages.py",
     "quorate/node/batches/messages.py",
     "quorate/node/buckets/live_buckets.py",
+    "quorate/node/consensus/register_types.py",
     "quorate/node/crdt/changes.py",
     "quorate/node/crdt/hyperloglog.py",
     "quorate/node/crdt/messages.py",
@@ -66,6 +67,7 @@ CONSTANTS: Final = (
     "quorate/node/transactions/protocol.py",
     "quorate/node/transactions/traces.py",
     "quorate/node/users/users.py",
+    "quorate/storage/element_types.py",
 )
 """Files that are not compiled, but whose `Final` constants mypyc copies into compiled modules."""
 

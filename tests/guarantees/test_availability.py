@@ -15,9 +15,9 @@ from quorate.dynamo.quorum.messages import HintedWrite, Write, WriteReply
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import default_properties
 from quorate.dynamo.ring.transition import Stage
-from quorate.dynamo.versions.record_types import Ballot
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.requests import AGED_TURNS, TICK_MS
+from quorate.node.consensus.register_types import Ballot
 from quorate.node.membership.messages import Candidacy, StandingAsk, StandingReply
 from quorate.node.store import Admin, MembershipChange
 from tests.guarantees.support.links import ABOUT_RINGS

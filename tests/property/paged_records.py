@@ -7,7 +7,6 @@ from hypothesis import strategies as st
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Record
-from quorate.dynamo.versions.write_rules import Rules
 from quorate.node.crdt.changes import ADD, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, REMOVE, Change
 from quorate.node.crdt.elements import HASH, SORTED_SET, score_of
 from quorate.node.crdt.missed_writes import replies_of
@@ -17,6 +16,7 @@ from quorate.node.pages.long_writes import rehearsing
 from quorate.node.pages.merge import Merge, merging
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.partial_records import RecordWrite
+from quorate.node.versions.write_rules import Rules
 
 FANOUT = 2
 

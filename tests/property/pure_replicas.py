@@ -11,15 +11,7 @@ from dataclasses import dataclass, replace
 from math import inf
 
 from quorate.dynamo.versions.actor import EpochCounter, first_epoch, make_actor, remembers, unobstructed, vouches
-from quorate.dynamo.versions.dotted_version_vectors import (
-    change_expiry,
-    context_of,
-    resolve_last_write_wins,
-    sync,
-    update,
-)
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
-from quorate.dynamo.versions.last_write_wins import unbeaten
 from quorate.dynamo.versions.record import (
     EMPTY_CONTEXT,
     EXPIRY_CHANGED,
@@ -31,6 +23,8 @@ from quorate.dynamo.versions.record import (
     VersionVector,
     check,
 )
+from quorate.node.versions.algebra import change_expiry, context_of, resolve_last_write_wins, sync, update
+from quorate.node.versions.losers import without_losers
 from tests.property.causal_graph import NOTHING, CausalGraph, Event, History
 
 BIRTH_MS = 1_750_000_000_000
@@ -217,7 +211,7 @@ class PureReplicas:
     def standing(self, store: PureStore) -> set[Event]:
         """The events that the store's record holds as siblings (by the operation id that each of them carries)."""
         record = store.disk.record
-        return set() if record is None else {sibling.operation - 1 for sibling in unbeaten(record.siblings)}
+        return set() if record is None else {sibling.operation - 1 for sibling in without_losers(record.siblings)}
 
     def expected(self, store: PureStore) -> set[Event]:
         """The events that should stand there, by the judge."""
@@ -240,7 +234,7 @@ class PureReplicas:
         else:
             assert held == expected
         assert context_of(record).time == max(self.times[event] for event in store.disk.known)
-        for sibling in unbeaten(record.siblings):
+        for sibling in without_losers(record.siblings):
             changes = [change for change in store.disk.lifetimes if change[0] == sibling.operation - 1]
             _, count, expiry_ms = max(changes, key=_rank, default=(0, 0, 0))
             assert (sibling.kind // EXPIRY_CHANGED, sibling.expiry_ms) == (count, expiry_ms), "the last change counts"

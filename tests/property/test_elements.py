@@ -15,8 +15,6 @@ import pytest
 from quorate.base.errors import CallerError
 from quorate.base.limits import ELEMENTS_BYTES_MAX
 from quorate.dynamo.quorum.requests import GetResult
-from quorate.dynamo.versions.context import decode_context, encode_context
-from quorate.dynamo.versions.dotted_version_vectors import change_expiry, context_of, sync, update
 from quorate.dynamo.versions.record import (
     TOMBSTONE,
     VALUE,
@@ -28,7 +26,6 @@ from quorate.dynamo.versions.record import (
     decode_record,
     encode_record,
 )
-from quorate.dynamo.versions.write_rules import SUPERSEDED_KEPT_MS, Rules
 from quorate.node.crdt.changes import ADD, ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, REMOVE, Change
 from quorate.node.crdt.elements import COUNTER, EXPIRY, HASH, has_names, values
 from quorate.node.crdt.sums import (
@@ -43,6 +40,9 @@ from quorate.node.crdt.sums import (
 from quorate.node.crdt.writes import ElementWrite
 from quorate.node.store import got
 from quorate.node.tombstones.rules import collected
+from quorate.node.versions.algebra import change_expiry, context_of, sync, update
+from quorate.node.versions.context_tokens import decode_context, encode_context
+from quorate.node.versions.write_rules import SUPERSEDED_KEPT_MS, Rules
 from tests.sampling import first_of
 
 SEEDS = first_of(range(16))

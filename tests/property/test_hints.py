@@ -9,10 +9,10 @@ from quorate.base.errors import Overloaded
 from quorate.base.ports import Space
 from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
 from quorate.dynamo.hints.store import HintStore
-from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.record import Record, Sibling, check, decode_record, encode_record
 from quorate.node.pages.replica.store import PageStore
 from quorate.node.retries.deduplication_store import DeduplicationStore
+from quorate.node.versions.algebra import sync
 from quorate.storage.commit_queue import CommitQueue
 from tests.sampling import examples
 from tests.unit.small_cluster import DictEngine, Ports, World

@@ -11,10 +11,8 @@ from hypothesis import strategies as st
 
 from quorate.base.errors import CallerError
 from quorate.dynamo.versions.actor import make_actor
-from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.dynamo.versions.write_rules import Rules
 from quorate.node.crdt.changes import ASSIGN, DELETE, Change
 from quorate.node.crdt.elements import EXPIRY, HASH, SORTED_SET, values
 from quorate.node.crdt.missed_writes import replies_of
@@ -28,6 +26,8 @@ from quorate.node.pages.merge import synced
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.partial_records import RecordWrite
 from quorate.node.store import got
+from quorate.node.versions.algebra import sync
+from quorate.node.versions.write_rules import Rules
 from tests.property.paged_records import FANOUT, changes_of, precomputed, prepared, replicas, whole_keys, written
 from tests.sampling import examples
 

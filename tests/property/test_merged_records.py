@@ -5,9 +5,9 @@ from __future__ import annotations
 import hypothesis.strategies as st
 from hypothesis import given
 
-from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.node.restore.merged_records import merged_records
+from quorate.node.versions.algebra import sync
 from tests.property.pure_replicas import PureReplicas
 from tests.sampling import examples
 

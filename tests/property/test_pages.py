@@ -12,10 +12,8 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from quorate.dynamo.versions.actor import make_actor
-from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Element, Record, decode_record, encode_record
-from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS, Rules
 from quorate.node.crdt.changes import ASSIGN, Change
 from quorate.node.crdt.elements import EXPIRY, HASH, SORTED_SET, score_of
 from quorate.node.crdt.missed_writes import replies_of
@@ -33,6 +31,8 @@ from quorate.node.pages.page_set import LEAF, PageSet, Row
 from quorate.node.pages.partial_records import RecordWrite
 from quorate.node.pages.selections import Selection, selected, selecting
 from quorate.node.store import got
+from quorate.node.versions.algebra import sync
+from quorate.node.versions.write_rules import EXPIRED_KEPT_MS, Rules
 from tests.property.paged_records import (
     FANOUT,
     kinds,

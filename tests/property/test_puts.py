@@ -17,11 +17,11 @@ from hypothesis import strategies as st
 from quorate.base.keyspace import key_hash, storage_key
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.actor import member_of
-from quorate.dynamo.versions.dotted_version_vectors import context_of
-from quorate.dynamo.versions.new_versions import NewVersions
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, Dot, Record, check, decode_record
 from quorate.dynamo.versions.records import RecordStore
 from quorate.dynamo.versions.version_vectors import covers
+from quorate.node.versions.algebra import context_of
+from quorate.node.versions.new_versions import NodeVersions
 from tests.property.causal_graph import NOTHING, CausalGraph, Event, History
 from tests.sampling import examples
 from tests.unit.small_cluster import SmallCluster
@@ -49,7 +49,7 @@ class Copy:
     """What one store has of the key, beside its exact history."""
 
     records: RecordStore
-    new_versions: NewVersions
+    new_versions: NodeVersions
     known: History = NOTHING
     incarnations: int = 1
     """How often it has begun without its memory of the key."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.dynamo.versions.dotted_version_vectors import live_siblings, representatives
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling
+from quorate.node.versions.algebra import live_siblings, representatives
 from tests.sampling import examples
 
 operations = st.integers(0, 5)

@@ -6,10 +6,10 @@ import random
 
 import pytest
 
-from quorate.dynamo.versions.record_types import Element
 from quorate.node.crdt.elements import HYPERLOGLOG
 from quorate.node.crdt.hyperloglog import registers_of
 from quorate.node.crdt.sketches import Sketch, sketch_in
+from quorate.storage.element_types import Element
 
 
 @pytest.mark.parametrize("seed", range(3))

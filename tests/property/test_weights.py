@@ -10,10 +10,10 @@ from quorate.dynamo.quorum.messages import ForwardPut, ForwardReply, HintedWrite
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.record import Context, Sibling
-from quorate.dynamo.versions.record_types import Ballot
 from quorate.net.codec import encode_messages
 from quorate.net.messages import PeerMessage
 from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
+from quorate.node.consensus.register_types import Ballot
 from quorate.node.crdt.messages import PartialWrite
 from quorate.node.messages import CODEC
 from tests.sampling import examples

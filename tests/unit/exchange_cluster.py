@@ -14,10 +14,10 @@ from quorate.dynamo.repair.anti_entropy import AntiEntropy
 from quorate.dynamo.repair.exchange import ExchangeFigures
 from quorate.dynamo.repair.messages import LeafKeys, LeafKeysReply, TreeRoots, TreeRootsReply
 from quorate.dynamo.versions.actor import make_actor
-from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling, decode_record, encode_record
 from quorate.net.messages import PeerMessage
 from quorate.net.waits import run
+from quorate.node.versions.algebra import sync
 from quorate.storage.envelope import digest_of, pack, unpack
 from tests.unit.small_cluster import SmallCluster
 

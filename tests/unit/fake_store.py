@@ -18,7 +18,6 @@ from quorate.base.limits import CLOCK_SKEW_MAX_MS, GRACE_DEFAULT_MS
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketTable
 from quorate.dynamo.ring.ring import Member, Ring
-from quorate.dynamo.versions.dotted_version_vectors import change_expiry, context_of, live_siblings, update
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Context, Record
 from quorate.node.crdt.changes import IF_PRESENT, IF_UNCHANGED
 from quorate.node.crdt.writes import ElementWrite
@@ -41,6 +40,7 @@ from quorate.node.store import (
 )
 from quorate.node.transactions.protocol import CommitRequest, CommitResult
 from quorate.node.users.users import PasswordHash, User, UserChange, changed_users, users_document, without_user
+from quorate.node.versions.algebra import change_expiry, context_of, live_siblings, update
 
 ACTOR = (1 << 48) | 1
 PARTITIONS = 64

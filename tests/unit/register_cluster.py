@@ -8,10 +8,10 @@ from typing import Any
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
-from quorate.dynamo.versions.record_types import Ballot
 from quorate.net.messages import PeerMessage
 from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.node.consensus.register_store import RegisterStore
+from quorate.node.consensus.register_types import Ballot
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import COUNTER
 from tests.unit.exchange_cluster import stored_key

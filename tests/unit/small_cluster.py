@@ -23,13 +23,13 @@ from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import Departed, StagedRing, staged
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Context
-from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS
 from quorate.net.messages import PeerMessage
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.plans.succession import hosts_of
 from quorate.node.membership.secrets import ClusterSecret
 from quorate.node.messages import CODEC
 from quorate.node.node import Node
+from quorate.node.versions.write_rules import EXPIRED_KEPT_MS
 from quorate.storage.envelope import unpack
 from tests.unit.small_machine import DictEngine, Ports, World
 

@@ -10,7 +10,7 @@ from hiredis import ReplyError
 
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.dynamo.versions.record_types import Pending
+from quorate.node.transactions.intent_types import Pending
 from tests.unit.cluster_client import server_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import FakeTransport, command, parse_replies

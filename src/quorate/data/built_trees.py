@@ -20,7 +20,7 @@ from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session
 from quorate.dynamo.quorum.requests import Collection, GetResult
-from quorate.dynamo.versions.record_types import Element, Elements, ElementValue, VersionVector
+from quorate.dynamo.versions.record_types import VersionVector
 from quorate.node.crdt.elements import assigned_again
 from quorate.node.pages import layout, tree
 from quorate.node.pages.adoption import Adoption, Builder
@@ -28,6 +28,7 @@ from quorate.node.pages.long_edits import LongEdit
 from quorate.node.pages.members import PagedMembers
 from quorate.node.pages.page_set import Row
 from quorate.node.pages.partial_records import refuse_oversized_pages
+from quorate.storage.element_types import Element, Elements, ElementValue
 
 T = TypeVar("T")
 

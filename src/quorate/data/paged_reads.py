@@ -21,11 +21,11 @@ from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
 from quorate.data.typed_values import as_sibling
 from quorate.dynamo.quorum.requests import Collection, GetResult, PutRequest, PutResult
-from quorate.dynamo.versions.record_types import Element, Elements
 from quorate.node.pages.layout import paged_in, roots_of
 from quorate.node.pages.members import ONE_VALUE_BYTES_MAX, TOO_LARGE_FOR_ONE_VALUE, TOO_MUCH, Members, PagedMembers
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.store import KeysPage, KeyStore
+from quorate.storage.element_types import Element, Elements
 
 T = TypeVar("T")
 

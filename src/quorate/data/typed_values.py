@@ -27,7 +27,6 @@ from quorate.data.types.streams import documents as streams
 from quorate.dynamo.quorum.requests import Collection, GetResult, PutRequest
 from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.versions.record import Sibling
-from quorate.dynamo.versions.record_types import Elements, ElementValue
 from quorate.node.crdt.changes import ASSIGN, CLEAR, IF_UNCHANGED, Change
 from quorate.node.crdt.elements import (
     EXPIRY,
@@ -43,6 +42,7 @@ from quorate.node.crdt.elements import (
     values,
 )
 from quorate.node.crdt.hyperloglog import REGISTER_MAX, REGISTERS, estimate
+from quorate.storage.element_types import Elements, ElementValue
 
 MEDIA_TYPES: Final = {
     HASH: "application/vnd.quorate.hash+json",

@@ -36,10 +36,8 @@ from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.ring.ring import shown_region
 from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
-from quorate.dynamo.versions.new_versions import FirstRound
 from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record
 from quorate.dynamo.versions.records import Previous
-from quorate.dynamo.versions.write_rules import HEALTHY
 from quorate.net.messages import NO_PREVIOUS
 from quorate.net.waits import run
 from quorate.node.batches.batch_replica import BatchReplica
@@ -78,6 +76,8 @@ from quorate.node.store import ExpiryRequest
 from quorate.node.tombstones.witnesses import Witnesses, witnesses_of
 from quorate.node.transactions.lock_table import LockTable
 from quorate.node.transactions.protocol import is_ordinary
+from quorate.node.versions.new_versions import FirstRound
+from quorate.node.versions.write_rules import HEALTHY
 
 HELD_BACK: Final = "this node's copy is an old one and is compared with the others first; ask another node"
 JOINING: Final = "no replica of the key can be reached, and this node does not have the data yet; ask another node"

@@ -25,16 +25,8 @@ from quorate.dynamo.quorum.requests import (
 )
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.ring import Ring
-from quorate.dynamo.versions.dotted_version_vectors import (
-    client_context,
-    context_after,
-    context_of,
-    kind_of,
-    live_siblings,
-    with_shown,
-)
 from quorate.dynamo.versions.record import Context, Element, Record, Sibling
-from quorate.dynamo.versions.record_types import Expiry, VersionVector
+from quorate.dynamo.versions.record_types import VersionVector
 from quorate.node.crdt.changes import ALWAYS
 from quorate.node.crdt.elements import (
     COUNTER,
@@ -65,6 +57,8 @@ from quorate.node.reports.key_counts import CountRequest
 from quorate.node.restore.merged_backups import Source
 from quorate.node.transactions.protocol import Transactions
 from quorate.node.users.users import PasswordHash, UserChange
+from quorate.node.versions.algebra import client_context, context_after, context_of, kind_of, live_siblings, with_shown
+from quorate.storage.element_types import Expiry
 
 if TYPE_CHECKING:
     from quorate.node.transactions.snapshots import Snapshots

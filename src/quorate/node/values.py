@@ -6,7 +6,6 @@ import msgspec
 
 from quorate.base.steps import Wait
 from quorate.dynamo.quorum.second_round import told
-from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.dynamo.versions.record import Record
 from quorate.dynamo.versions.values import Values
 from quorate.net.messages import PeerMessage
@@ -18,6 +17,7 @@ from quorate.node.pages.replica.store import PageStore
 from quorate.node.retries.deduplication import has_list, siblings_in
 from quorate.node.retries.deduplication_store import DeduplicationStore
 from quorate.node.retries.recent_operations import RecentOperations
+from quorate.node.versions.algebra import resolve_last_write_wins, sync
 
 
 class NodeValues(Values):

@@ -24,10 +24,10 @@ from collections.abc import Mapping, Sequence
 
 from quorate.base.keyspace import split_storage_key
 from quorate.base.limits import CLOCK_SKEW_MAX_MS, ENDED_MAX, READ_OPERATIONS_MIN, REQUEST_TIMEOUT_MAX_MS
-from quorate.dynamo.versions.dotted_version_vectors import live_siblings, names_operation
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import TOMBSTONE, Dot, Record, Sibling, VersionVector
 from quorate.dynamo.versions.version_vectors import end_of_block, join
+from quorate.node.versions.algebra import live_siblings, names_operation
 from quorate_testing.sim.graves import Graves
 from quorate_testing.sim.history import (
     FAILED,

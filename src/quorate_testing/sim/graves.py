@@ -15,10 +15,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorate.base.keyspace import split_storage_key
-from quorate.dynamo.versions.dotted_version_vectors import live_siblings, name_of_operation, winner
-from quorate.dynamo.versions.last_write_wins import is_beaten, unbeaten
 from quorate.dynamo.versions.record import TOMBSTONE, Dot, Record, Sibling, VersionVector
 from quorate.dynamo.versions.version_vectors import descends, join
+from quorate.node.versions.algebra import live_siblings, name_of_operation, winner
+from quorate.node.versions.losers import is_loser, without_losers
 from quorate_testing.sim.history import Violation, covers
 from quorate_testing.sim.register_client import BUCKET_REGISTERS
 
@@ -121,7 +121,7 @@ class Graves:
             if (since_ms == 0 or since_ms > horizon_ms) and ended.isdisjoint(_names(sibling)):
                 if replaced and covers(replaced, sibling.dot):
                     continue
-                if is_settled or (is_beaten(sibling) and sibling not in unbeaten(_as_read(old))):
+                if is_settled or (is_loser(sibling) and sibling not in without_losers(_as_read(old))):
                     buried[sibling.dot] = sibling
                     continue
                 early = f"dead since {since_ms}, the horizon is {horizon_ms}" if since_ms else "which lives"

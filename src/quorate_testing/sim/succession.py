@@ -19,8 +19,8 @@ from collections.abc import Callable, Mapping, Sequence
 from math import inf
 from typing import Final
 
-from quorate.dynamo.versions.dotted_version_vectors import representatives
 from quorate.dynamo.versions.record import Dot, Record
+from quorate.node.versions.algebra import representatives
 from quorate_testing.sim.history import History, Violation, WriteEntry
 from quorate_testing.sim.observer import Observer
 

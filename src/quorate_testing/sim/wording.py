@@ -18,8 +18,8 @@ from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Context, Sibling, VersionVector
-from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot
 from quorate.net.messages import PeerMessage, Status
+from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.consensus.registers import decode_register
 from quorate.node.crdt.changes import (
     ADD,

@@ -16,10 +16,10 @@ from quorate.base.failure import Failure
 from quorate.base.ports import Space, Witness
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.actor import EpochCounter, member_of
-from quorate.dynamo.versions.dotted_version_vectors import live_siblings
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, encode_record
 from quorate.node.peers.known_incarnations import INCARNATIONS_KEY
 from quorate.node.store import Admin
+from quorate.node.versions.algebra import live_siblings
 from quorate.storage.envelope import digest_of, pack, unpack
 from tests.conftest import Cluster as RealCluster
 from tests.guarantees.support.clusters import add_sibling, record_at

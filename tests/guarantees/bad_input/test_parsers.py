@@ -34,7 +34,6 @@ from quorate.dynamo.ring.create import create_ring
 from quorate.dynamo.ring.metadata import ClusterMetadata, of_value, to_value
 from quorate.dynamo.ring.transition import staged
 from quorate.dynamo.versions.actor import EPOCH_GIVEN_MAX, EPOCH_MASK
-from quorate.dynamo.versions.context import decode_context, encode_context
 from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
 from quorate.net.address import split_address
 from quorate.net.codec import encode_messages
@@ -44,6 +43,7 @@ from quorate.node.listing.listing import decode_cursor
 from quorate.node.membership.paxos.protocol import RingValue, value_fault
 from quorate.node.messages import CODEC
 from quorate.node.peers.incarnations import Greeting, encode_greeting
+from quorate.node.versions.context_tokens import decode_context, encode_context
 from quorate.server.cluster.cluster_file import found_cluster, read_cluster_file, write_cluster_file
 from quorate.server.settings.addresses import parse_address
 from quorate.storage.documents import opened, sealed

@@ -16,9 +16,7 @@ from quorate.cli.recovery.merged_buckets import Sources
 from quorate.cli.recovery.write_hold import buckets_to_hold
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.versions.actor import make_actor
-from quorate.dynamo.versions.dotted_version_vectors import with_lifetime
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, decode_record, encode_record
-from quorate.dynamo.versions.record_types import Element
 from quorate.net.messages import PeerMessage
 from quorate.node.consensus.registers import CLOCK_ENTRIES_MAX
 from quorate.node.crdt.changes import IF_ABSENT
@@ -29,7 +27,9 @@ from quorate.node.restore.merged_backups import Source
 from quorate.node.restore.merged_records import merged_records
 from quorate.node.store import Admin, ExpiryRequest, RestoredRecord
 from quorate.node.tombstones.messages import HoldsReply
+from quorate.node.versions.algebra import with_own_expiry
 from quorate.server.backups.parts import Backup, Part
+from quorate.storage.element_types import Element
 from tests.guarantees.support.clusters import isolate
 from tests.guarantees.support.commands import adding, convert, shown, to_single_values
 from tests.planted_bugs import caught
@@ -227,7 +227,7 @@ def test_a_merge_spares_members_whose_lifetime_the_backup_has_missed(conflicts: 
     cluster, _ = partly_expired("SADD", expired, 2)
     backup = backup_of(cluster)
     record = decode_record(backup[-1][2])
-    persisted = replace(record, siblings=[with_lifetime(one, 0, 0) for one in record.siblings])
+    persisted = replace(record, siblings=[with_own_expiry(one, 0, 0) for one in record.siblings])
     restore(cluster, cluster.first, [*backup[:-1], (b"b", b"{k}0", encode_record(persisted))], Source.WRITABLE)
     convert(cluster, conflicts)
     assert shown(cluster, "SCARD @") == expired + 2

@@ -10,10 +10,10 @@ import pytest
 from quorate.base.limits import CLOCK_SKEW_MAX_MS
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.requests import GetResult, PutResult
-from quorate.dynamo.versions.dotted_version_vectors import change_expiry
 from quorate.dynamo.versions.record import Dot, Record, Sibling, decode_record
 from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
 from quorate.node.tombstones.rules import collectable
+from quorate.node.versions.algebra import change_expiry
 from tests.guarantees.support.commands import every_kind
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, gone, lose_hints, sweep
 from tests.unit.exchange_cluster import exchange, held

@@ -20,11 +20,11 @@ from quorate.dynamo.hints.handoff import HINT_TIMEOUT_MS
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.repair.messages import LeafKeysReply
-from quorate.dynamo.versions.dotted_version_vectors import live_siblings
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import PeerMessage, Status
 from quorate.node.store import Admin, MembershipChange
 from quorate.node.tombstones.messages import Collect
+from quorate.node.versions.algebra import live_siblings
 from quorate.storage.envelope import unpack
 from tests.guarantees.support.clusters import configure, read_and_delete
 from tests.property.pure_replicas import ActorChoice, Disk, PureReplicas, PureStore, by_the_rule, member_alone

@@ -13,7 +13,6 @@ import pytest
 from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor, member_of
-from quorate.dynamo.versions.dotted_version_vectors import context_of, resolve_last_write_wins, sync, update
 from quorate.dynamo.versions.record import (
     EMPTY_CONTEXT,
     TOMBSTONE,
@@ -25,6 +24,7 @@ from quorate.dynamo.versions.record import (
     encode_record,
 )
 from quorate.net.messages import PeerMessage
+from quorate.node.versions.algebra import context_of, resolve_last_write_wins, sync, update
 from tests.guarantees.support.clusters import Client, configure, read_and_delete
 from tests.guarantees.support.commands import always_writable
 from tests.planted_bugs import caught

@@ -11,19 +11,13 @@ import pytest
 
 from quorate.base.limits import ENDED_MAX, READ_OPERATIONS_MIN
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
-from quorate.dynamo.versions.dotted_version_vectors import (
-    latest_of,
-    live_siblings,
-    name_of_operation,
-    resolve_last_write_wins,
-    sync,
-)
 from quorate.dynamo.versions.record import Record, Sibling
-from quorate.dynamo.versions.write_rules import Rules
 from quorate.node.crdt.changes import ASSIGN, Change
 from quorate.node.crdt.elements import value_elements
 from quorate.node.crdt.missed_writes import FirstEvent, replies_of
 from quorate.node.crdt.writes import ElementWrite
+from quorate.node.versions.algebra import latest_of, live_siblings, name_of_operation, resolve_last_write_wins, sync
+from quorate.node.versions.write_rules import Rules
 from tests.guarantees.support.clusters import configure, record_at
 from tests.guarantees.support.commands import PUTS, always_writable
 from tests.guarantees.support.links import SlowLinks

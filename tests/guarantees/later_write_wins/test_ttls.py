@@ -13,10 +13,10 @@ from quorate.data.types import counters
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.dynamo.versions.dotted_version_vectors import live_siblings, with_lifetime
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.node.store import ExpiryRequest, ExpiryResult
 from quorate.node.tombstones.rules import collected
+from quorate.node.versions.algebra import live_siblings, with_own_expiry
 from tests.guarantees.support.clusters import record_at
 from tests.guarantees.support.commands import always_writable, every_kind
 from tests.planted_bugs import caught
@@ -115,7 +115,7 @@ def test_what_has_ended_does_not_come_to_light_when_it_is_forgotten() -> None:
     """A write that was retried through another coordinator, whose first version was on its way when it was given a
     lifetime: readers go by the second, and neither may outlive it."""
     late = Sibling(1, 1, 1 << 16, b"v", operation=7)
-    given = with_lifetime(Sibling(2, 1, 2 << 16, b"v", operation=7), 1_000, now_ms=0)
+    given = with_own_expiry(Sibling(2, 1, 2 << 16, b"v", operation=7), 1_000, now_ms=0)
     record = Record({1: 1, 2: 1}, [late, given])
     assert live_siblings(record, 999) == [given]
     assert live_siblings(record, 1_000) == []

@@ -6,9 +6,9 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
-from quorate.dynamo.versions.last_write_wins import is_beaten
 from quorate.dynamo.versions.record import Sibling, decode_record
 from quorate.node.tombstones.rules import collected
+from quorate.node.versions.losers import is_loser
 from tests.guarantees.support.clusters import isolate, record_at, third_of
 from tests.guarantees.support.commands import read_token, values_after_return
 from tests.unit.redis_cluster import TaggedCluster, on_numbered_key
@@ -57,7 +57,7 @@ def test_a_later_write_replaces_the_first_attempt_too(lines: str, left: tuple[by
     cluster = after_a_lost_retry()
     assert cluster.values(cluster.second, KEY) == [b"7"]
     assert not isinstance(cluster.call(cluster.second, lines.replace("@", read_token(cluster))), Exception)
-    assert not any(map(is_beaten, held(cluster, cluster.second)))
+    assert not any(map(is_loser, held(cluster, cluster.second)))
     assert values_after_return(cluster) == {left}
 
 
@@ -74,7 +74,7 @@ def test_a_later_write_replaces_the_first_attempt_too(lines: str, left: tuple[by
 )
 def test_the_loser_stays_hidden(lines: str, reply: object) -> None:
     cluster = after_a_lost_retry()
-    assert [one.value for one in held(cluster, cluster.second) if is_beaten(one)] == [b"lost"]
+    assert [one.value for one in held(cluster, cluster.second) if is_loser(one)] == [b"lost"]
     assert cluster.call(cluster.second, lines) == reply
 
 

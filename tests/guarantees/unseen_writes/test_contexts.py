@@ -17,20 +17,14 @@ from quorate.dynamo.quorum.messages import Conflict, ForwardPut, ForwardReply, W
 from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.actor import make_actor
-from quorate.dynamo.versions.context import decode_context, encode_context
-from quorate.dynamo.versions.dotted_version_vectors import (
-    client_context,
-    context_of,
-    sync,
-    update,
-    without_unseen_rounds,
-)
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, Context, Record, Sibling, decode_record, encode_record
-from quorate.dynamo.versions.record_types import Mark
 from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
 from quorate.node.crdt import seen
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.store import Admin, KeysRequest, MembershipChange, written_context
+from quorate.node.versions.algebra import client_context, context_of, sync, update, without_unseen_rounds
+from quorate.node.versions.context_tokens import decode_context, encode_context
+from quorate.storage.element_types import ObservedReset
 from tests.guarantees.support.clusters import configure
 from tests.guarantees.support.links import HoldingCluster
 from tests.guarantees.support.traffic import SlowNetwork
@@ -130,7 +124,7 @@ def test_the_context_of_a_retry_leaves_an_unseen_second_round() -> None:
 
 def test_the_move_of_a_counter_removes_second_rounds_only_of_the_strings_that_it_has_read() -> None:
     read = client_context(Record({1: 1, 2: 1, 3: 1}, [Sibling(1, 1, 10, b"5")]), 0)
-    versions = seen.decode(seen.of_string(replace(read, marks=(Mark(COUNTER, 3, 1, 1, 11, 1, False),)), []))
+    versions = seen.decode(seen.of_string(replace(read, marks=(ObservedReset(COUNTER, 3, 1, 1, 11, 1, False),)), []))
     assert [seen.includes(versions, Sibling(actor, 2, 20, b"5")) for actor in (1, 2)] == [True, False]
 
 

@@ -10,8 +10,8 @@ from quorate.base.errors import ConditionNotMet, LockNotHeld, OutcomeUnknown, Un
 from quorate.client.policy.leases import Lease
 from quorate.client.synchronous_locks import Lock
 from quorate.client.values import Got
-from quorate.dynamo.versions.context import encode_context
 from quorate.dynamo.versions.record import Context
+from quorate.node.versions.context_tokens import encode_context
 
 
 class OneKey:

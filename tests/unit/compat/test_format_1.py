@@ -20,8 +20,6 @@ from quorate.compat.format_1.ring import converted_ring, founding_ring
 from quorate.dynamo.ring.metadata import of_value
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.actor import epoch_of, first_epoch, member_of
-from quorate.dynamo.versions.context import decode_context, encode_context
-from quorate.dynamo.versions.dotted_version_vectors import context_after, context_of, sync, update
 from quorate.dynamo.versions.record import (
     TOMBSTONE,
     VALUE,
@@ -31,9 +29,11 @@ from quorate.dynamo.versions.record import (
     encode_record,
     refuse_contradictions,
 )
-from quorate.dynamo.versions.record_types import NO_BALLOT
+from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.registers import decode_register, encode_register
 from quorate.node.membership.paxos.protocol import RingValue
+from quorate.node.versions.algebra import context_after, context_of, sync, update
+from quorate.node.versions.context_tokens import decode_context, encode_context
 from quorate.server.configuration import decode_secret
 from quorate.server.directory.json_files import write_document
 from tests.unit.compat import format_1

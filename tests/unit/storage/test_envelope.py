@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from quorate.base.errors import DamagedRecord
 from quorate.dynamo.versions.actor import make_actor
-from quorate.dynamo.versions.dotted_version_vectors import update
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, encode_record
+from quorate.node.versions.algebra import update
 from quorate.storage.envelope import HEADER_BYTES, digest_of, pack, unpack
 from tests.sampling import examples
 

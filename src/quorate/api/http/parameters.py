@@ -35,8 +35,8 @@ from quorate.base.limits import (
 from quorate.data.keys import check_element_name
 from quorate.dynamo.quorum.requests import AGE_MAX_MS
 from quorate.dynamo.ring.buckets import TTL_S_MAX
-from quorate.dynamo.versions.context import decode_context
 from quorate.node.reports.local_control import ACTIONS
+from quorate.node.versions.context_tokens import decode_context
 
 Place = Literal["path", "query", "header"]
 Schema = dict[str, Any]

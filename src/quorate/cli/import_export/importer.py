@@ -31,10 +31,10 @@ from quorate.cli.import_export.export_format import Value
 from quorate.cli.import_export.halves import halves
 from quorate.cli.import_export.journal import FirstPart, Journal, Progress
 from quorate.cli.import_export.rows import Rejected, Row, Rows
-from quorate.dynamo.versions.context import decode_context, encode_context
 from quorate.dynamo.versions.record import Context
 from quorate.node.crdt.changes import NOT_CONTINUED
 from quorate.node.retries.operations import FORGOTTEN
+from quorate.node.versions.context_tokens import decode_context, encode_context
 
 CONCURRENCY_DEFAULT = 64
 CONCURRENCY_MAX = 1024

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from quorate.base.errors import CallerError
 from quorate.cli.recovery.merged_buckets import LeftOut
 from quorate.dynamo.versions.record import decode_record
-from quorate.dynamo.versions.record_types import NO_BALLOT
+from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.registers import encode_register, trace_in
 from quorate.node.transactions.partial_transactions import some_listed
 from quorate.node.transactions.traces import ACROSS_BUCKETS, ANY

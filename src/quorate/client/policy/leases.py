@@ -21,8 +21,8 @@ from quorate.client.policy.pauses import contention_pauses
 from quorate.client.values import Got
 from quorate.client.wire.commands import Key
 from quorate.dynamo.ring.buckets import TTL_S_MAX
-from quorate.dynamo.versions.context import decode_context
 from quorate.dynamo.versions.version_vectors import writes_since
+from quorate.node.versions.context_tokens import decode_context
 
 Step = float | Callable[[Any], Any]
 """One step of the lock protocol: a pause in seconds, or a call on the bucket whose result is sent back."""

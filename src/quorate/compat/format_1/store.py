@@ -23,11 +23,11 @@ from quorate.compat.rings import migrated_ledger
 from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
 from quorate.dynamo.ring.joint import JointPlacements, scheme_of
 from quorate.dynamo.ring.metadata import ClusterMetadata, of_value
-from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.record import decode_record, encode_record
 from quorate.node.membership.paxos.ledger import LedgerState
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.tombstones.stamps import make_stamp
+from quorate.node.versions.algebra import sync
 from quorate.storage.envelope import digest_of, pack, unpack
 
 LEDGER_KEY: Final = b"ring"

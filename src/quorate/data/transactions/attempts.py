@@ -21,7 +21,7 @@ from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.doubts import Doubt
 from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.record import Context
-from quorate.dynamo.versions.record_types import Step
+from quorate.node.transactions.intent_types import Step
 from quorate.node.transactions.protocol import WRITE, CommitRequest, CommitResult, primary_of
 
 T = TypeVar("T", bound=PutResult | CommitResult)

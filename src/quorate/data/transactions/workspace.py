@@ -24,10 +24,8 @@ from quorate.data.transactions.element_list import ELEMENTS_MIN, ElementList, ed
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
-from quorate.dynamo.versions.dotted_version_vectors import context_of
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.record import Actor, Context, Element, Record
-from quorate.dynamo.versions.write_rules import Rules
 from quorate.node.consensus.register_values import RegisterValue
 from quorate.node.crdt.changes import ASSIGN, IF_UNCHANGED, Change, adopts, is_long
 from quorate.node.crdt.elements import EXPIRY, value_elements
@@ -48,6 +46,8 @@ from quorate.node.store import (
     record_of,
 )
 from quorate.node.transactions.protocol import Transactions
+from quorate.node.versions.algebra import context_of
+from quorate.node.versions.write_rules import Rules
 
 Lister = Callable[[], Awaitable[list[bytes]]]
 """Lists the names of keys, outside the transaction."""

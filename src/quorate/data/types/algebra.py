@@ -12,7 +12,7 @@ from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.types import elements, in_place
 from quorate.dynamo.quorum.requests import GetResult
-from quorate.dynamo.versions.record_types import Elements
+from quorate.storage.element_types import Elements
 
 V = TypeVar("V")
 ReadEarlier = Mapping[Key, list[Elements]]

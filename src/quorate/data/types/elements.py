@@ -27,11 +27,11 @@ from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Failed, Session, size_of
 from quorate.data.transactions import many_keys
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
-from quorate.dynamo.versions.record_types import Elements, ElementValue
 from quorate.node.crdt.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change, Outcome, Outcomes
 from quorate.node.crdt.elements import COUNTER, EXPIRY, value_of, values
 from quorate.node.pages import layout
 from quorate.node.pages.members import TOO_MUCH, Members, PagedMembers
+from quorate.storage.element_types import Elements, ElementValue
 
 T = TypeVar("T")
 

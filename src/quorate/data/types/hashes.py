@@ -12,9 +12,9 @@ from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
 from quorate.data.types import elements
 from quorate.dynamo.quorum.requests import PutRequest
-from quorate.dynamo.versions.record_types import Elements
 from quorate.node.crdt.changes import ADDED, ASSIGN, IF_ABSENT, Change
 from quorate.node.crdt.elements import HASH, value_of, values
+from quorate.storage.element_types import Elements
 
 
 async def get(session: Session, key: Key, fields: Sequence[bytes]) -> list[bytes | None]:

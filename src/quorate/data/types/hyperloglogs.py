@@ -9,10 +9,10 @@ from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import elements
-from quorate.dynamo.versions.record_types import Elements
 from quorate.node.crdt.changes import RAISE, Change
 from quorate.node.crdt.elements import HYPERLOGLOG, greatest_bytes, value_of
 from quorate.node.crdt.hyperloglog import REGISTERS, estimate, registers_of
+from quorate.storage.element_types import Elements
 
 
 async def add(session: Session, key: Key, elements: list[bytes]) -> bool:

@@ -26,9 +26,10 @@ from quorate.data.transactions.runner import WatchedKeyChanged, atomically, atom
 from quorate.data.types import elements, expiry, lists, sets, sorted_sets
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import Context, Element, Elements
+from quorate.dynamo.versions.record_types import Context
 from quorate.node.crdt.changes import ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.node.crdt.elements import EXPIRY, LIST, SET, SORTED_SET, score_of, value_of
+from quorate.storage.element_types import Element, Elements
 
 _RETRY_MS: Final = 200
 _RESTORED_PER_TURN: Final = 32

@@ -19,7 +19,6 @@ from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_if_possible, read_modify_write
 from quorate.data.types import algebra, elements, in_place, pops
 from quorate.dynamo.quorum.requests import GetResult
-from quorate.dynamo.versions.record_types import Elements, ElementValue
 from quorate.node.crdt import rescoring
 from quorate.node.crdt.changes import (
     ADD,
@@ -41,6 +40,7 @@ from quorate.node.crdt.rescoring import total as total  # noqa: PLC0414
 from quorate.node.crdt.sorted_sets import Entry, PagedSortedSet, Place, SortedSet
 from quorate.node.pages.layout import SCORE_BYTES
 from quorate.node.pages.members import Members, PagedMembers
+from quorate.storage.element_types import Elements, ElementValue
 
 T = TypeVar("T")
 

@@ -13,13 +13,13 @@ from quorate.dynamo.gossip.lost_contacts import LostContacts
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.dynamo.gossip.silence_check import check_silence
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS
 from quorate.net.checks import Checks
 from quorate.net.dispatch import Dispatch
 from quorate.net.messages import PeerMessage
 from quorate.net.requests import RequestTable
 from quorate.node.peers.clocks import Clocks
 from quorate.node.reports.staleness.one_way_latencies import OneWayLatencies
+from quorate.node.versions.write_rules import EXPIRED_KEPT_MS
 
 
 class Peers:

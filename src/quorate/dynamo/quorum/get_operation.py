@@ -28,15 +28,8 @@ from quorate.dynamo.quorum.messages import HintedRead, Read, ReadReply, Write
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.dynamo.versions.dotted_version_vectors import (
-    client_context,
-    context_of,
-    live_siblings,
-    resolve_last_write_wins,
-    sync,
-)
 from quorate.dynamo.versions.record import Record, encode_record
-from quorate.dynamo.versions.record_types import TOMBSTONE, Expiry
+from quorate.dynamo.versions.record_types import TOMBSTONE
 from quorate.net.messages import Status
 from quorate.net.waits import run
 from quorate.node.consensus.registers import is_being_written
@@ -45,7 +38,9 @@ from quorate.node.expiry.key_epochs import holds_values
 from quorate.node.expiry.unread import context_without_unread
 from quorate.node.retries.late_attempts import question_about
 from quorate.node.store import got
+from quorate.node.versions.algebra import client_context, context_of, live_siblings, resolve_last_write_wins, sync
 from quorate.storage.commit_queue import no_waiter
+from quorate.storage.element_types import Expiry
 from quorate.storage.envelope import digest_of
 
 if TYPE_CHECKING:

@@ -37,7 +37,6 @@ from quorate.dynamo.quorum.second_round import Told, told
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
 from quorate.dynamo.versions.record import Record, decode_record, encode_record, record_of_peer
 from quorate.dynamo.versions.records import CommitCallback
 from quorate.net.dispatch import Handler
@@ -56,6 +55,7 @@ from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.replica.conflicts import Contests
 from quorate.node.retries.deduplication import attempts_in_doubt
 from quorate.node.storage import NodeStorage
+from quorate.node.versions.algebra import resolve_last_write_wins
 from quorate.storage.envelope import digest_of, unpack
 
 _OK: Final = int(Status.OK)

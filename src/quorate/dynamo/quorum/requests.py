@@ -12,12 +12,11 @@ from quorate.base.failure import Failure
 from quorate.base.limits import CONTENT_TYPE_BYTES_MAX
 from quorate.base.ranges import Body, Bucket, Count, Hash, Key, Number, Small, WaitMs
 from quorate.dynamo.ring.buckets import TTL_S_MAX
-from quorate.dynamo.versions.dotted_version_vectors import (
-    own_expiry_ms,
-)
 from quorate.dynamo.versions.record import BY_BUCKET, EXPIRY_CHANGED, VALUE, Context, Elements, Sibling
-from quorate.dynamo.versions.record_types import CONTEXT_MARKS_MAX, Mark, Paged, Step
 from quorate.node.crdt.changes import ALWAYS, IF_UNCHANGED, Changes, Outcomes
+from quorate.node.transactions.intent_types import Step
+from quorate.node.versions.algebra import own_expiry_ms
+from quorate.storage.element_types import CONTEXT_MARKS_MAX, ObservedReset, Paged
 
 
 class GetRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -127,7 +126,7 @@ class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """As a sibling's: it tells where the lifetime comes from."""
     hidden_before: Count = 0
     """If it is paged: elements from before this HLC time have expired."""
-    marks: Annotated[tuple[Mark, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
+    marks: Annotated[tuple[ObservedReset, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
     """If it is paged: what readers subtract from its sums (`node.crdt.sums`)."""
 
     @property

@@ -16,11 +16,11 @@ from quorate.base.errors import PeerError
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import Conflict
 from quorate.dynamo.quorum.requests import PutResult
-from quorate.dynamo.versions.dotted_version_vectors import join_contexts
 from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record, record_of_peer
-from quorate.dynamo.versions.record_types import Paged
 from quorate.node.pages.conflicts import reset_of
 from quorate.node.pages.layout import roots_of
+from quorate.node.versions.algebra import join_contexts
+from quorate.storage.element_types import Paged
 
 if TYPE_CHECKING:
     from quorate.node.router import Router

@@ -7,7 +7,7 @@ overwritten. Records are immutable values; `quorate.core.causality` has the oper
 Invariants (`decode_record` refuses what breaks the first, `check` asserts them all):
 - siblings have an actor each, and are in the order of their dots. A sibling is the last event of its actor that the
   clock covers, unless there are elements, or were. Siblings from data format 1 may share an actor, except in the
-  encoding (`compat.format_1.aliases`);
+  encoding (`dynamo.versions.aliases`);
 - an event's HLC time is greater than that of every event in its causal past, so last-write-wins never contradicts
   causality, and its merge is associative;
 - the encoding is canonical: equal records have equal bytes, so a hash of the bytes is the record's digest.
@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import PeerError
-from quorate.compat.format_1.aliases import alias_of, aliased, restore_actors
+from quorate.dynamo.versions.aliases import alias_of, aliased, restore_actors
 from quorate.dynamo.versions.record_types import (
     BY_BUCKET,
     EMPTY_CONTEXT,
@@ -31,12 +31,11 @@ from quorate.dynamo.versions.record_types import (
     Actor,
     Context,
     Dot,
-    Element,
-    Elements,
     Record,
     Sibling,
     VersionVector,
 )
+from quorate.storage.element_types import Element, Elements
 
 __all__ = [
     "BY_BUCKET",

@@ -15,9 +15,9 @@ from quorate.dynamo.repair.trees import Trees
 from quorate.dynamo.ring.view import BucketView, ClusterView
 from quorate.dynamo.versions.epochs import Epochs
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
-from quorate.dynamo.versions.new_versions import NewVersions
 from quorate.dynamo.versions.records import CommitCallback, RecordStore
 from quorate.dynamo.versions.values import Values
+from quorate.node.versions.new_versions import NodeVersions
 from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.record_cache import RecordCache
 
@@ -51,7 +51,7 @@ class Storage:
             count=ports.count,
         )
         self.hybrid_clock = HybridLogicalClock(options.clock_skew_max_ms)
-        self.versions = NewVersions(
+        self.versions = NodeVersions(
             member=ports.number, epochs=self.epochs, hybrid_clock=self.hybrid_clock, clock=clock, view=view
         )
         self.first_actor = 0

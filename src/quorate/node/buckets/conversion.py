@@ -35,7 +35,6 @@ from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.dynamo.versions.record_types import Pending
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, answer, answers, pause, run, together
 from quorate.node.buckets.conversion_rules import revives_elements, settled
@@ -48,6 +47,7 @@ from quorate.node.retries.deduplication import attempts_in_doubt
 from quorate.node.retries.late_attempts import LateAttempts
 from quorate.node.storage import NodeStorage
 from quorate.node.tombstones.messages import HoldsAsk
+from quorate.node.transactions.intent_types import Pending
 from quorate.storage.envelope import unpack
 
 log = logging.getLogger(__name__)

@@ -46,18 +46,13 @@ from msgspec.structs import replace
 
 from quorate.base.limits import ENDED_MAX
 from quorate.dynamo.ring.buckets import Conflicts
-from quorate.dynamo.versions.dotted_version_vectors import (
-    representatives,
-    resolve_last_write_wins,
-    winner,
-    with_bucket_lifetime,
-)
 from quorate.dynamo.versions.hybrid_logical_clock import TIME_MAX
 from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
-from quorate.dynamo.versions.record_types import Element, Expiry
 from quorate.node.crdt.elements import COUNTER, expiry_elements, has_names, shown_type
 from quorate.node.expiry.key_epochs import KeyEpoch, claimed, has_generations, is_boundary, key_epoch_of
 from quorate.node.pages.layout import hidden_before, is_paged
+from quorate.node.versions.algebra import representatives, resolve_last_write_wins, winner, with_bucket_expiry
+from quorate.storage.element_types import Element, Expiry
 
 
 def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
@@ -150,7 +145,7 @@ def _prolonged_attempt(one: Sibling, latest: Sibling, found: KeyEpoch) -> Siblin
     """`one` with the key's lifetime, if it is an attempt at the write `latest`. A change by a command wins over it."""
     if one.dot != latest.dot and not 0 < one.operation == latest.operation:
         return one
-    return replace(one, expiry_ms=found.expiry_ms) if found.own else with_bucket_lifetime(one, found.expiry_ms)
+    return replace(one, expiry_ms=found.expiry_ms) if found.own else with_bucket_expiry(one, found.expiry_ms)
 
 
 def without_revived_elements(record: Record, now_ms: int) -> Record:

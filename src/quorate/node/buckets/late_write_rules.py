@@ -29,12 +29,13 @@ from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
 from quorate.dynamo.versions.actor import member_of, memberless_actor
-from quorate.dynamo.versions.record_types import Actor, Elements, Record
+from quorate.dynamo.versions.record_types import Actor, Record
 from quorate.node.crdt.elements import OBSERVED_RESET
 from quorate.node.crdt.merge import place_of
 from quorate.node.crdt.sums import effective_resets, without_reset_increments
 from quorate.node.pages import layout
 from quorate.node.pages.page_set import PageSet
+from quorate.storage.element_types import Elements
 
 CONTACT_MS: Final = 700
 """How long an answer counts as contact, from the moment of asking."""

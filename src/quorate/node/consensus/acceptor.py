@@ -13,11 +13,11 @@ from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import member_of
-from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot
 from quorate.net.dispatch import Handler
 from quorate.net.messages import Status
 from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
 from quorate.node.consensus.register_store import Held, marker_after
+from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.consensus.registers import ROUND_MAX, pending_of, register_of_peer
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.pages.layout import may_be_paged

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.base.limits import KIB
 from quorate.dynamo.quorum.requests import Delivery, GetResult, PutRequest, PutResult
-from quorate.dynamo.versions.record_types import Receipt, Sender
+from quorate.node.consensus.register_types import ForwardResult, Sender
 from quorate.node.retries.operations import FORGOTTEN
 
 RECEIPTS_BYTES_MAX: Final = 256 * KIB
@@ -55,7 +55,7 @@ class _Ledger:
     def __init__(self, sender: Sender | None) -> None:
         self.incarnation: int = _NEVER if sender is None else sender.incarnation
         self.floor: int = 0 if sender is None else sender.floor
-        self.receipts: dict[int, Receipt] = {} if sender is None else {one.number: one for one in sender.receipts}
+        self.receipts: dict[int, ForwardResult] = {} if sender is None else {one.number: one for one in sender.receipts}
 
 
 class Receipts:
@@ -101,7 +101,7 @@ class Receipts:
             reply = _encode(result)
             if len(reply) > RECEIPT_SMALL_BYTES and self._bytes + len(reply) > RECEIPTS_BYTES_MAX:
                 reply = _TOO_LARGE
-        receipts[number] = Receipt(number, delivery.attempt, reply)
+        receipts[number] = ForwardResult(number, delivery.attempt, reply)
         self._bytes += len(reply)
         self.changed = True
 
@@ -111,7 +111,7 @@ class Receipts:
             ledger = self._ledgers[member] = _Ledger(self._senders.get(member))
         return ledger
 
-    def _advance(self, delivery: Delivery) -> dict[int, Receipt]:
+    def _advance(self, delivery: Delivery) -> dict[int, ForwardResult]:
         """Drop the completion records that the sender no longer needs, and return its remaining ones."""
         ledger, incarnation, floor = self._ledger(delivery.member), delivery.incarnation, delivery.floor
         receipts, restarted = ledger.receipts, ledger.incarnation < incarnation

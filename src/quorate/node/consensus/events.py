@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from quorate.dynamo.versions.dotted_version_vectors import context_of
-from quorate.dynamo.versions.new_versions import NewVersions
 from quorate.dynamo.versions.record import Actor, Record
 from quorate.node.consensus.register_store import Held, marker_after
+from quorate.node.versions.algebra import context_of
+from quorate.node.versions.new_versions import NodeVersions
 
 
 class OwnEvents:
@@ -14,7 +14,7 @@ class OwnEvents:
 
     __slots__ = ("_new_versions", "marker", "minted")
 
-    def __init__(self, new_versions: NewVersions, base: Record | None, held: Held) -> None:
+    def __init__(self, new_versions: NodeVersions, base: Record | None, held: Held) -> None:
         """`base` is the register's latest value among a majority, and `held` is the local copy."""
         self._new_versions = new_versions
         self.minted: Actor = 0

@@ -8,8 +8,9 @@ from quorate.base.ranges import (
     Hash,
     StorageKey,
 )
-from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot, Context
+from quorate.dynamo.versions.record_types import Context
 from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
+from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 
 
 class RegisterAsk(PeerRequest, frozen=True, tag=57):

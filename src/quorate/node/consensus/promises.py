@@ -13,7 +13,7 @@ import msgspec
 
 from quorate.base.errors import Overloaded
 from quorate.base.ports import Engine, Space
-from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot
+from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.documents import opened, sealed
 

@@ -29,12 +29,12 @@ from quorate.dynamo.quorum.requests import Delivery, PutRequest
 from quorate.dynamo.ring.joint import is_copied
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Actor, Dot, Record
-from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot, Register
 from quorate.dynamo.versions.version_vectors import covers
 from quorate.net.messages import Status
 from quorate.node.buckets.live_buckets import RETIRED
 from quorate.node.consensus.events import OwnEvents
 from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, RegisterReply
+from quorate.node.consensus.register_types import NO_BALLOT, Ballot, Register
 from quorate.node.consensus.register_values import RegisterValue, Request, Result
 from quorate.node.consensus.registers import (
     Majority,

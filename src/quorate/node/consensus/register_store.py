@@ -18,9 +18,9 @@ from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import remembers
 from quorate.dynamo.versions.record import Record, VersionVector
-from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot, Pending, Register
 from quorate.dynamo.versions.records import CommitCallback, RecordStore
 from quorate.node.consensus.promises import Promises
+from quorate.node.consensus.register_types import NO_BALLOT, Ballot, Register
 from quorate.node.consensus.registers import (
     decode_register,
     is_later,
@@ -30,6 +30,7 @@ from quorate.node.consensus.registers import (
     register_of_peer,
     trace_in,
 )
+from quorate.node.transactions.intent_types import Pending
 from quorate.node.transactions.intents import is_marked
 from quorate.node.transactions.traced_buckets import TracedBuckets
 from quorate.storage.commit_queue import CommitQueue

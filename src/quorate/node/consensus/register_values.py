@@ -25,12 +25,10 @@ from quorate.base.keyspace import key_hash
 from quorate.base.limits import ENDED_MAX, REGISTER_OPERATIONS_MAX
 from quorate.base.ports import Clock
 from quorate.dynamo.quorum.requests import Delivery, GetRequest, GetResult, PutRequest, PutResult
-from quorate.dynamo.versions.dotted_version_vectors import context_of, has_ended, kind_of, update, with_needed_retries
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Context, Dot, Record
-from quorate.dynamo.versions.record_types import Sender
 from quorate.dynamo.versions.version_vectors import end_of_block
-from quorate.dynamo.versions.write_rules import Rules
 from quorate.node.consensus.completions import Receipts
+from quorate.node.consensus.register_types import Sender
 from quorate.node.consensus.registers import operations_of, pending_of, refused_by, senders_of, shortened
 from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT, IF_UNCHANGED, Change, is_long
 from quorate.node.crdt.elements import EXPIRY, has_names
@@ -42,6 +40,8 @@ from quorate.node.pages.partial_records import RecordWrite
 from quorate.node.retries.operations import ENDED, FOREIGN_CONTEXT, done_before
 from quorate.node.retries.retention import has_long_list
 from quorate.node.store import got
+from quorate.node.versions.algebra import context_of, has_ended, kind_of, update, with_needed_retries
+from quorate.node.versions.write_rules import Rules
 
 Request = GetRequest | PutRequest
 Result = GetResult | PutResult | Failure

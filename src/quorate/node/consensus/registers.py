@@ -28,12 +28,14 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import PeerError
-from quorate.compat.format_1.aliases import aliased, restore_actors
 from quorate.dynamo.versions.actor import member_of
-from quorate.dynamo.versions.dotted_version_vectors import representatives, resolve_last_write_wins, sync
+from quorate.dynamo.versions.aliases import aliased, restore_actors
 from quorate.dynamo.versions.record import Actor, Record, decode_record, encode_record, in_order, refuse_contradictions
-from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot, Paged, Pending, Register, Sender
 from quorate.dynamo.versions.version_vectors import descends
+from quorate.node.consensus.register_types import NO_BALLOT, Ballot, Register, Sender
+from quorate.node.transactions.intent_types import Pending
+from quorate.node.versions.algebra import representatives, resolve_last_write_wins, sync
+from quorate.storage.element_types import Paged
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Register).decode

@@ -15,8 +15,9 @@ from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.base.node_ports import Ports
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.versions.record_types import Ballot, Context
+from quorate.dynamo.versions.record_types import Context
 from quorate.node.consensus.promises import Promises
+from quorate.node.consensus.register_types import Ballot
 from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import IF_ABSENT, IF_UNCHANGED
 

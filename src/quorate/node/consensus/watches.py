@@ -18,10 +18,11 @@ from typing import Final, NamedTuple
 from quorate.base import limits
 from quorate.base.errors import Overloaded, StorageError
 from quorate.base.keyspace import storage_key
-from quorate.dynamo.versions.record_types import Context, KeyName
+from quorate.dynamo.versions.record_types import Context
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.consensus.messages import KeyChanged, WatchKey
 from quorate.node.context import NodeContext
+from quorate.node.transactions.intent_types import KeyName
 
 _KEPT_MS: Final = 5 * limits.WATCH_RENEWAL_MS
 """A replica drops a watch that was not renewed for this long."""

@@ -17,9 +17,10 @@ from quorate.base.limits import (
     RECORD_BYTES_MAX,
 )
 from quorate.base.ranges import Amount, Body
-from quorate.dynamo.versions.record_types import Context, ElementName, ElementValue, VersionVector
+from quorate.dynamo.versions.record_types import Context, VersionVector
 from quorate.node.crdt import rescoring
 from quorate.node.crdt.elements import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, score_in
+from quorate.storage.element_types import ElementName, ElementValue
 
 ASSIGN: Final = 0
 """Replace the element's value. The outcome is `ADDED`, `CHANGED` or `UNCHANGED`."""

@@ -24,8 +24,9 @@ from struct import Struct
 from typing import Final
 
 from quorate.base.numbers import number_of, text_of, total
-from quorate.dynamo.versions.record_types import Element, Elements, ElementValue, MarkedSum, Sibling, StoredValue, Sum
+from quorate.dynamo.versions.record_types import Sibling
 from quorate.node.crdt.hyperloglog import REGISTERS
+from quorate.storage.element_types import Element, Elements, ElementValue, StoredValue, Sum, SumWithReset
 
 LATEST: Final = b""
 """The name of the element that every write assigns, which sorts first. It records the time of the write, even of a
@@ -105,7 +106,7 @@ def amount_in(value: StoredValue) -> int | float | None:
         return None
     if type(value) is Sum:  # `isinstance` is slow when the answer is no.
         return value.amount
-    if type(value) is MarkedSum:
+    if type(value) is SumWithReset:
         return value.amount
     return value if isinstance(value, (int, float)) else None
 

@@ -12,35 +12,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.dynamo.versions.dotted_version_vectors import (
-    as_listed,
-    context_of,
-    latest_of,
-    own_expiry_ms,
-    unfinished_puts,
-    update,
-    with_bucket_lifetime,
-    with_lifetime,
-    with_needed_retries,
-)
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.last_write_wins import is_beaten, unbeaten
-from quorate.dynamo.versions.record_types import (
-    BLIND,
-    EXPIRY_CHANGED,
-    TOMBSTONE,
-    Actor,
-    Dot,
-    Element,
-    Elements,
-    Expiry,
-    Mark,
-    Record,
-    Sibling,
-    StoredValue,
-)
+from quorate.dynamo.versions.record_types import BLIND, EXPIRY_CHANGED, TOMBSTONE, Actor, Dot, Record, Sibling
 from quorate.dynamo.versions.version_vectors import end_of_block
-from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS, SUPERSEDED_KEPT_MS, Rules
 from quorate.node.crdt.elements import EXPIRY, LATEST, elements_of, expiry_elements, has_names
 from quorate.node.crdt.merge import place_of
 from quorate.node.crdt.sums import (
@@ -62,6 +36,20 @@ from quorate.node.expiry.late_extensions import (
     thinned,
     with_room,
 )
+from quorate.node.versions.algebra import (
+    as_listed,
+    context_of,
+    latest_of,
+    own_expiry_ms,
+    unfinished_puts,
+    update,
+    with_bucket_expiry,
+    with_needed_retries,
+    with_own_expiry,
+)
+from quorate.node.versions.losers import is_loser, without_losers
+from quorate.node.versions.write_rules import EXPIRED_KEPT_MS, SUPERSEDED_KEPT_MS, Rules
+from quorate.storage.element_types import Element, Elements, Expiry, ObservedReset, StoredValue
 
 NOTHING_KEPT: Final = KeptExpiry()
 PILED_UP_MAX: Final = 128
@@ -85,7 +73,7 @@ class ElementEvent:
         """True if concurrent writes are possible, so the record must keep shards, observed resets and expired
         epochs."""
         self.found = found = self._generation()
-        self.marks: dict[Run, Mark] = effective_resets(record.elements, found.since) if found.elements else {}
+        self.marks: dict[Run, ObservedReset] = effective_resets(record.elements, found.since) if found.elements else {}
         if rules.linear and self.marks:  # These resets predate the conversion of the bucket.
             found.elements, self.marks = for_register(found.elements, self.marks), {}
         self.since = found.since
@@ -100,7 +88,7 @@ class ElementEvent:
         """False if the event only withdraws a write that should have been refused."""
         self.reset_names: set[bytes] = set()
         """The names of the elements that the event has assigned or removed."""
-        self.new_resets: list[Mark] = []
+        self.new_resets: list[ObservedReset] = []
         """Observed resets for the shards that the event has removed up to a given increment."""
         self.removed_strings: set[Dot] = set()
         self._removed_copies: set[tuple[bytes, Actor, int]] = set()
@@ -251,7 +239,7 @@ class ElementEvent:
         if self.cleared or not self.merges:
             return []
         after_ms = 0 if self._rules.apart_since_ms else max(0, self.now_ms - EXPIRED_KEPT_MS)
-        siblings = unbeaten(self._record.siblings)
+        siblings = without_losers(self._record.siblings)
         strings = [one for one in siblings if one.kind != TOMBSTONE and one.time < self.found.since]
         return [one for one in strings if after_ms < one.expiry_ms <= self.now_ms]
 
@@ -279,7 +267,7 @@ class ElementEvent:
     def _naming_taken(self, siblings: list[Sibling]) -> list[Sibling]:
         """Record the taken puts in a sibling, because elements cannot list them. A live value lists them if there is
         one, since a new tombstone could win over it."""
-        shown = unbeaten(siblings)
+        shown = without_losers(siblings)
         if all(one.kind == TOMBSTONE for one in shown):
             return [self._new_sibling(b"", "", TOMBSTONE, 0)]
         names = as_listed(self.taken)
@@ -399,7 +387,7 @@ class ElementEvent:
         # An expired string beside a live one would share its TTL, and reappear.
         in_generations = not found.lives or has_names(record.elements) and has_generations(record.elements)  # noqa: RUF021
         siblings = []
-        standing = unbeaten(record.siblings)
+        standing = without_losers(record.siblings)
         for one in standing:
             if one.dot in self.removed_strings:
                 continue
@@ -409,16 +397,16 @@ class ElementEvent:
                 siblings.append(one)
         # Losers stay only with their winners.
         if len(standing) < len(record.siblings) and len(siblings) == len(standing):
-            return sorted(siblings + [one for one in record.siblings if is_beaten(one)], key=lambda one: one.dot)
+            return sorted(siblings + [one for one in record.siblings if is_loser(one)], key=lambda one: one.dot)
         return siblings
 
     def _with_lifetime(self, string: Sibling) -> Sibling:
         expiry_ms = self.expiry_ms
         if self.sets_expiry:
-            return with_lifetime(string, expiry_ms, self.now_ms)
+            return with_own_expiry(string, expiry_ms, self.now_ms)
         outlives = expiry_ms and not 0 < string.expiry_ms <= expiry_ms
         if outlives and not self.own and own_expiry_ms(string.kind, string.expiry_ms) < 0:
-            return with_bucket_lifetime(string, expiry_ms)  # The bucket's `ttl` is new, or shorter now.
+            return with_bucket_expiry(string, expiry_ms)  # The bucket's `ttl` is new, or shorter now.
         return string
 
     def _own_lifetime(self, lives: bool, keeps_from: int) -> list[Element]:

@@ -13,25 +13,17 @@ from bisect import bisect_left, insort
 from collections.abc import Sequence
 from typing import Final
 
-from quorate.dynamo.versions.record_types import (
-    Actor,
-    Element,
-    Elements,
-    Expiry,
-    MarkTree,
-    Paged,
-    Record,
-    VersionVector,
-)
+from quorate.dynamo.versions.record_types import Actor, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
 from quorate.node.crdt.elements import OBSERVED_RESET
 from quorate.node.crdt.shard_resets import joined_twins
+from quorate.storage.element_types import Element, Elements, Expiry, Paged, ResetTree
 
 _BLOCK_ELEMENTS: Final = 256
 """The most elements that `differences` compares as one block. It must be a power of 4."""
 _FEW: Final = 20
 """If more than one element in this many has changed, sorting all of them is faster than inserting each."""
-_TREES: Final = (Paged, MarkTree)
+_TREES: Final = (Paged, ResetTree)
 
 
 def sync_elements(left: Record, right: Record) -> Elements:

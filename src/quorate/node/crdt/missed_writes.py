@@ -31,10 +31,8 @@ from typing import Final
 
 from quorate.base.errors import CallerError, WrongType
 from quorate.dynamo.versions.actor import member_of
-from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
-from quorate.dynamo.versions.record_types import BLIND, TOMBSTONE, Actor, Dot, Elements, Record, VersionVector
+from quorate.dynamo.versions.record_types import BLIND, TOMBSTONE, Actor, Dot, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, writes_after
-from quorate.dynamo.versions.write_rules import Rules
 from quorate.node.crdt.changes import ADD, ADDED, ASSIGN, CLEAR, DELETE, RAISE, Change, Outcome, is_long
 from quorate.node.crdt.elements import (
     EXPIRY,
@@ -49,6 +47,9 @@ from quorate.node.crdt.merge import differences, place_of
 from quorate.node.crdt.sketches import has_log
 from quorate.node.crdt.writes import ElementWrite
 from quorate.node.expiry.key_epochs import key_epoch_of
+from quorate.node.versions.algebra import resolve_last_write_wins, sync
+from quorate.node.versions.write_rules import Rules
+from quorate.storage.element_types import Elements
 
 Reply = tuple[Outcome, ...] | CallerError | None
 """The result of one request: its outcomes, its error, or None if the outcome is unknown."""

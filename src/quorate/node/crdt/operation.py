@@ -35,11 +35,8 @@ from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.actor import ACTOR_MAX, member_of, remembers
-from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
-from quorate.dynamo.versions.last_write_wins import unbeaten
 from quorate.dynamo.versions.record import Record, encode_record, record_of_peer
 from quorate.dynamo.versions.records import Previous
-from quorate.dynamo.versions.write_rules import Rules
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.buckets.live_buckets import RETIRED
 from quorate.node.crdt.changes import ADD, ASSIGN, DELETE, EXCHANGE, RAISE, Change, is_long, keeps_expiry
@@ -74,6 +71,9 @@ from quorate.node.pages.replica.incremental_writes import REHEARSALS_MAX, rehear
 from quorate.node.pages.selections import LongSelection
 from quorate.node.store import written_context
 from quorate.node.tombstones.witnesses import Witnesses
+from quorate.node.versions.algebra import resolve_last_write_wins
+from quorate.node.versions.losers import without_losers
+from quorate.node.versions.write_rules import Rules
 from quorate.storage.commit_queue import no_waiter
 
 if TYPE_CHECKING:
@@ -440,7 +440,7 @@ class ElementOperation:
             key,
             body,
             NO_PREVIOUS if self._held else replaced,
-            PutResult(written_context(record, key_hash(key)), len(unbeaten(record.siblings))),
+            PutResult(written_context(record, key_hash(key)), len(without_losers(record.siblings))),
             max(self._w(), needed) if placement.sides else self._w(),
             self._left_ms(),
             strict,

@@ -7,7 +7,7 @@ replicas return. So both are refused without replicas, unless their context name
 One replica that holds the key is enough, so both sides of a partition stay writable. It removes what it has, and writes
 that it has not received count as concurrent. A replica that holds nothing may have missed the value, so more are needed
 (`overlap`). If a put has missed a value that was also put without a context, that value expires with it
-(`dynamo.versions.dotted_version_vectors.live_siblings`).
+(`node.versions.algebra.live_siblings`).
 
 Deleting by timestamp when the replicas return would let a fast clock remove later writes.
 """

@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import partial
 
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS, Rules
 from quorate.node.context import NodeContext
+from quorate.node.versions.write_rules import EXPIRED_KEPT_MS, Rules
 
 
 def rules_of(node: NodeContext, bucket: BucketView, placement: Placement) -> Rules:

@@ -8,11 +8,12 @@ from collections.abc import Iterable
 import msgspec
 
 from quorate.base.errors import CallerError
-from quorate.dynamo.versions.dotted_version_vectors import latest_of, name_of_put, without_unread_strings
-from quorate.dynamo.versions.record_types import Actor, Context, Element, Sibling
+from quorate.dynamo.versions.record_types import Actor, Context, Sibling
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.crdt.sums import observed_resets_for
+from quorate.node.versions.algebra import latest_of, name_of_put, without_unread_strings
+from quorate.storage.element_types import Element
 
 _DECODER = msgspec.msgpack.Decoder(Context)
 

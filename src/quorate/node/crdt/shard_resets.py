@@ -10,15 +10,7 @@ from __future__ import annotations
 
 from quorate.base.numbers import amount_of, total
 from quorate.base.ranges import FLOAT_MAX
-from quorate.dynamo.versions.record_types import (
-    CHECKPOINTS_MAX,
-    Checkpoint,
-    Element,
-    Elements,
-    MarkedSum,
-    StoredValue,
-    Sum,
-)
+from quorate.storage.element_types import CHECKPOINTS_MAX, Checkpoint, Element, Elements, StoredValue, Sum, SumWithReset
 
 
 def rest_of(amount: int | float, seen: int | float) -> int | float:
@@ -26,13 +18,13 @@ def rest_of(amount: int | float, seen: int | float) -> int | float:
     return max(-FLOAT_MAX, min(amount_of(total([amount, -seen])), FLOAT_MAX))
 
 
-def as_resettable(value: StoredValue) -> MarkedSum | None:
+def as_resettable(value: StoredValue) -> SumWithReset | None:
     """Convert any counter shard to the form that can carry resets. Returns None if `value` was assigned."""
-    if isinstance(value, MarkedSum):
+    if isinstance(value, SumWithReset):
         return value
     if isinstance(value, Sum):
-        return MarkedSum(value.run, value.amount, value.amount)
-    return MarkedSum(0, value, value) if isinstance(value, (int, float)) else None
+        return SumWithReset(value.run, value.amount, value.amount)
+    return SumWithReset(0, value, value) if isinstance(value, (int, float)) else None
 
 
 def with_observed_reset(element: Element, earlier: Element, reset: bool) -> Element:
@@ -52,7 +44,7 @@ def joined_twins(one: Element, other: Element) -> Element | None:
     left, right = as_resettable(one.value), as_resettable(other.value)
     if left is None or right is None or (one.time, left.run, left.total) != (other.time, right.run, right.total):
         return None
-    if not isinstance(one.value, MarkedSum) and not isinstance(other.value, MarkedSum):
+    if not isinstance(one.value, SumWithReset) and not isinstance(other.value, SumWithReset):
         return None
     later = max(left, right, key=lambda value: (value.reset, value.amount))
     return _with_value(one, _with_checkpoints(later, left.checkpoints + right.checkpoints))
@@ -62,7 +54,7 @@ def without_expired(elements: Elements, since: int) -> Elements:
     """The elements written at or after the HLC time `since`. Their earlier checkpoints become resets."""
     return tuple(
         [
-            _since(element, since) if type(element.value) is MarkedSum else element
+            _since(element, since) if type(element.value) is SumWithReset else element
             for element in elements
             if element.time >= since
         ]
@@ -72,25 +64,25 @@ def without_expired(elements: Elements, since: int) -> Elements:
 def oldest_time(element: Element) -> int:
     """The HLC time of the oldest part of `element` that can expire separately."""
     value = element.value
-    return value.checkpoints[0][1] if type(value) is MarkedSum and value.checkpoints else element.time
+    return value.checkpoints[0][1] if type(value) is SumWithReset and value.checkpoints else element.time
 
 
 def _since(element: Element, since: int) -> Element:
     value = element.value
-    assert isinstance(value, MarkedSum)
+    assert isinstance(value, SumWithReset)
     expired = [one for one in value.checkpoints if one[1] < since]
     return _with_value(element, _reset_at(value, expired[-1])) if expired else element
 
 
-def _reset_at(value: MarkedSum, seen: Checkpoint) -> MarkedSum:
-    reset = MarkedSum(value.run, rest_of(value.total, seen[2]), value.total, seen[0])
+def _reset_at(value: SumWithReset, seen: Checkpoint) -> SumWithReset:
+    reset = SumWithReset(value.run, rest_of(value.total, seen[2]), value.total, seen[0])
     return _with_checkpoints(reset, value.checkpoints)
 
 
-def _with_checkpoints(value: MarkedSum, more: tuple[Checkpoint, ...]) -> MarkedSum:
+def _with_checkpoints(value: SumWithReset, more: tuple[Checkpoint, ...]) -> SumWithReset:
     later = sorted({one for one in value.checkpoints + more if one[0] > value.reset})
-    return MarkedSum(value.run, value.amount, value.total, value.reset, tuple(later[-CHECKPOINTS_MAX:]))
+    return SumWithReset(value.run, value.amount, value.total, value.reset, tuple(later[-CHECKPOINTS_MAX:]))
 
 
-def _with_value(element: Element, value: MarkedSum) -> Element:
+def _with_value(element: Element, value: SumWithReset) -> Element:
     return Element(element.name, element.actor, element.counter, element.time, value)

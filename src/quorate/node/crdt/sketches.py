@@ -22,9 +22,9 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import Element
 from quorate.node.crdt.elements import HYPERLOGLOG, greatest_bytes, value_of
 from quorate.node.crdt.hyperloglog import REGISTERS
+from quorate.storage.element_types import Element
 
 SKETCHES_MAX: Final = 4
 """The most sketches of one actor. If it needs more, its last sketch keeps its whole log instead."""

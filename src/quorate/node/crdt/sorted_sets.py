@@ -11,12 +11,12 @@ from operator import attrgetter, itemgetter
 from typing import Final, NamedTuple
 
 from quorate.base.keyspace import prefix_end
-from quorate.dynamo.versions.record_types import Elements
 from quorate.node.crdt.elements import SET, SORTED_SET, lone_scores, value_of, values
 from quorate.node.crdt.merge import differences
 from quorate.node.pages import tree
 from quorate.node.pages.layout import entry_in, order_key
 from quorate.node.pages.members import Members, PagedMembers, bounded
+from quorate.storage.element_types import Elements
 
 Entry = tuple[float, bytes]
 """A member of a sorted set, as (score, name)."""

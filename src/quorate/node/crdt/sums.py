@@ -44,20 +44,7 @@ from xxhash import xxh3_64_intdigest
 from quorate.base.errors import CallerError
 from quorate.base.limits import ELEMENTS_BYTES_MAX
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import (
-    PARTIAL,
-    Actor,
-    Context,
-    Dot,
-    Element,
-    Elements,
-    Expiry,
-    Mark,
-    MarkedSum,
-    Paged,
-    Record,
-    Sum,
-)
+from quorate.dynamo.versions.record_types import Actor, Context, Dot, Record
 from quorate.dynamo.versions.version_vectors import descends, end_of_block
 from quorate.node.crdt.elements import (
     COUNTER,
@@ -75,6 +62,7 @@ from quorate.node.crdt.hyperloglog import REGISTERS
 from quorate.node.crdt.shard_resets import rest_of
 from quorate.node.crdt.sketches import has_log, sketch_in
 from quorate.node.pages.layout import are_paged
+from quorate.storage.element_types import PARTIAL, Element, Elements, Expiry, ObservedReset, Paged, Sum, SumWithReset
 
 RESETS_KEPT_MS: Final = 30 * 86_400_000
 OLD_RESETS_MAX: Final = 64
@@ -125,18 +113,20 @@ def reset_elements(elements: Elements) -> Elements:
     return ()
 
 
-def observed_resets_in(elements: Elements) -> list[Mark]:
-    return [element.value for element in reset_elements(elements) if isinstance(element.value, Mark)]
+def observed_resets_in(elements: Elements) -> list[ObservedReset]:
+    return [element.value for element in reset_elements(elements) if isinstance(element.value, ObservedReset)]
 
 
-def observed_resets_for(elements: Iterable[Element], reset: bool = True) -> list[Mark]:
+def observed_resets_for(elements: Iterable[Element], reset: bool = True) -> list[ObservedReset]:
     """The observed resets that a write stores for the shards among `elements`; checkpoints if `reset` is False."""
     marks = []
     for element in elements:
         amount = _total_in(element)
         if amount is not None:
             marks.append(
-                Mark(element.name, element.actor, shard_of(element)[2], element.counter, element.time, amount, reset)
+                ObservedReset(
+                    element.name, element.actor, shard_of(element)[2], element.counter, element.time, amount, reset
+                )
             )
     return marks
 
@@ -146,13 +136,13 @@ def _total_in(element: Element) -> int | float | None:
     value = element.value
     if isinstance(value, bytes):
         return 0 if len(value) > REGISTERS and has_log(element) else None
-    return value.total if type(value) is MarkedSum else amount_in(value)
+    return value.total if type(value) is SumWithReset else amount_in(value)
 
 
-def effective_resets(elements: Elements, since: int) -> dict[Run, Mark]:
+def effective_resets(elements: Elements, since: int) -> dict[Run, ObservedReset]:
     """The observed reset that readers subtract from each shard. Checkpoints count if they precede `since`, the HLC time
     at which the key's current epoch began."""
-    found: dict[Run, Mark] = {}
+    found: dict[Run, ObservedReset] = {}
     for mark in observed_resets_in(elements):
         if mark.reset or mark.time < since:
             run = (mark.name, mark.actor, mark.run)
@@ -161,7 +151,7 @@ def effective_resets(elements: Elements, since: int) -> dict[Run, Mark]:
     return found
 
 
-def without_reset_increments(elements: Elements, marks: dict[Run, Mark]) -> Elements:
+def without_reset_increments(elements: Elements, marks: dict[Run, ObservedReset]) -> Elements:
     """`elements`, with each shard reduced to the increments that its observed reset did not see."""
     if not marks:
         return elements
@@ -185,7 +175,7 @@ def without_reset_increments(elements: Elements, marks: dict[Run, Mark]) -> Elem
     return tuple(result)
 
 
-def for_register(elements: Elements, marks: dict[Run, Mark]) -> Elements:
+def for_register(elements: Elements, marks: dict[Run, ObservedReset]) -> Elements:
     """Apply the observed resets for a register, which then drops them. The remainder of a shard becomes a plain sum, or
     an earlier context would subtract its part again."""
     left = []
@@ -199,17 +189,23 @@ def for_register(elements: Elements, marks: dict[Run, Mark]) -> Elements:
     return tuple(left)
 
 
-def _rest(element: Element, amount: int | float, mark: Mark) -> Sum | bytes:
+def _rest(element: Element, amount: int | float, mark: ObservedReset) -> Sum | bytes:
     if element.name == HYPERLOGLOG:
         return sketch_in(element).after_reset(mark.time).encoded()
     value, rest = element.value, rest_of(amount, mark.amount)
-    if isinstance(value, MarkedSum) and value.reset > mark.counter:
-        return MarkedSum(value.run, value.amount, rest, value.reset)
+    if isinstance(value, SumWithReset) and value.reset > mark.counter:
+        return SumWithReset(value.run, value.amount, rest, value.reset)
     return Sum(mark.run, rest)
 
 
 def resets_after(
-    before: Elements, new: list[Mark], values: Elements, dot: Dot, time: int, since: int, in_touch_ms: int | None
+    before: Elements,
+    new: list[ObservedReset],
+    values: Elements,
+    dot: Dot,
+    time: int,
+    since: int,
+    in_touch_ms: int | None,
 ) -> list[Element]:
     """The elements that hold observed resets after the event `dot`, sorted. Raises `CallerError` if `new` does not fit.
 
@@ -223,11 +219,11 @@ def resets_after(
     kept: dict[bytes, Element] = {}
     for element in before:
         mark = element.value
-        if isinstance(mark, Mark):
+        if isinstance(mark, ObservedReset):
             _keep(kept, element, mark, values, dot[0])
             if not mark.reset and mark.time < since and _last_time(mark, values) >= since:
                 # The next checkpoint would replace this one, and bring expired increments back.
-                new.append(Mark(mark.name, mark.actor, mark.run, mark.counter, mark.time, mark.amount, True))
+                new.append(ObservedReset(mark.name, mark.actor, mark.run, mark.counter, mark.time, mark.amount, True))
     for mark in new:
         _keep(kept, Element(_name_of(mark, mark.reset), dot[0], dot[1], time, mark), mark, values, dot[0])
     elements = list(kept.values())
@@ -260,7 +256,9 @@ def require_room_for_resets(count: int, name_bytes: int = 0) -> None:
         raise CallerError(_TOO_MANY_MARKS)
 
 
-def with_observed_resets(before: Elements, kept: Elements, seen: tuple[Mark, ...], dot: Dot, time: int) -> Elements:
+def with_observed_resets(
+    before: Elements, kept: Elements, seen: tuple[ObservedReset, ...], dot: Dot, time: int
+) -> Elements:
     """The elements after the put `dot`: those of `before` that it has `kept`, and observed resets for the others.
 
     `seen` are the observed resets in the put's context. Raises `CallerError` if they do not fit.
@@ -278,7 +276,7 @@ def with_observed_resets(before: Elements, kept: Elements, seen: tuple[Mark, ...
     return kept[:at] + tuple(marks) + kept[at:]
 
 
-def context_resets_in(elements: Elements) -> tuple[Mark, ...]:
+def context_resets_in(elements: Elements) -> tuple[ObservedReset, ...]:
     """The observed resets that a context must carry, because a put with that context replaces the stored ones."""
     resets = [mark for mark in observed_resets_in(elements) if mark.reset]
     if len(resets) > CONTEXT_SUMS_MAX:
@@ -286,7 +284,7 @@ def context_resets_in(elements: Elements) -> tuple[Mark, ...]:
     return tuple(resets)
 
 
-def totals_in(elements: Elements) -> tuple[Mark, ...]:
+def totals_in(elements: Elements) -> tuple[ObservedReset, ...]:
     """The resets and shard totals for the context of a read, so that a put with it resets only the increments read."""
     if len(elements) <= CONTEXT_SUMS_MAX:
         totals = observed_resets_for(elements)
@@ -303,7 +301,7 @@ def totals_in(elements: Elements) -> tuple[Mark, ...]:
     return context_resets_in(elements) + tuple(totals)
 
 
-def register_totals_in(elements: Elements) -> tuple[Mark, ...]:
+def register_totals_in(elements: Elements) -> tuple[ObservedReset, ...]:
     """`totals_in` for a register. The context is flagged `PARTIAL`: if the bucket becomes always writable, only a
     replica can check that the totals still hold."""
     totals = totals_in(elements)
@@ -378,19 +376,19 @@ def outgrows_log(record: Record, seen: Context) -> bool:
     return False
 
 
-def _name_of(mark: Mark, reset: bool) -> bytes:
+def _name_of(mark: ObservedReset, reset: bool) -> bytes:
     return OBSERVED_RESET + _MARK_NAME.pack(mark.actor, mark.run, xxh3_64_intdigest(mark.name), reset)
 
 
-def _keep(kept: dict[bytes, Element], element: Element, mark: Mark, values: Elements, writer: Actor) -> None:
+def _keep(kept: dict[bytes, Element], element: Element, mark: ObservedReset, values: Elements, writer: Actor) -> None:
     if mark.actor == writer and _last_time(mark, values) < 0:
         return  # The writer's own shard has ended, so no later total of it can arrive.
     rival = kept[element.name].value if element.name in kept else None
-    if not isinstance(rival, Mark) or rival.counter < mark.counter:
+    if not isinstance(rival, ObservedReset) or rival.counter < mark.counter:
         kept[element.name] = element
 
 
-def _last_time(mark: Mark, values: Elements) -> int:
+def _last_time(mark: ObservedReset, values: Elements) -> int:
     """The HLC time of the last increment in the shard that `mark` refers to, or -1 if it is not among `values`."""
     for element in elements_of(values, mark.name):
         if is_shard(element) and shard_of(element) == (mark.name, mark.actor, mark.run):
@@ -399,12 +397,12 @@ def _last_time(mark: Mark, values: Elements) -> int:
 
 
 def _size_of(element: Element) -> int:
-    return _MARK_BYTES + (len(element.value.name) if isinstance(element.value, Mark) else 0)
+    return _MARK_BYTES + (len(element.value.name) if isinstance(element.value, ObservedReset) else 0)
 
 
 def _age_order(element: Element) -> tuple[int, int]:
     """Sort observed resets by the time of their write, then by the time of the last increment that they saw."""
-    return (element.time, element.value.time if isinstance(element.value, Mark) else 0)
+    return (element.time, element.value.time if isinstance(element.value, ObservedReset) else 0)
 
 
 def _fit(marks: list[Element]) -> bool:
@@ -414,7 +412,9 @@ def _fit(marks: list[Element]) -> bool:
 def _spare(marks: list[Element], values: Elements, before: int) -> list[Element]:
     """The observed resets from before the HLC time `before` whose shards are not among `values`, oldest first."""
     old = [element for element in marks if element.time < before]
-    spare = [element for element in old if isinstance(element.value, Mark) and _last_time(element.value, values) < 0]
+    spare = [
+        element for element in old if isinstance(element.value, ObservedReset) and _last_time(element.value, values) < 0
+    ]
     return sorted(spare, key=_age_order)
 
 
@@ -426,10 +426,10 @@ def _without(marks: list[Element], dropped: list[Element]) -> list[Element]:
 def _is_superseded(element: Element, by_name: dict[bytes, Element]) -> bool:
     """True for a checkpoint whose shard also has a reset that saw at least as much."""
     mark = element.value
-    if not isinstance(mark, Mark) or mark.reset:
+    if not isinstance(mark, ObservedReset) or mark.reset:
         return False
     reset = by_name.get(_name_of(mark, True))
-    return reset is not None and isinstance(reset.value, Mark) and reset.value.counter >= mark.counter
+    return reset is not None and isinstance(reset.value, ObservedReset) and reset.value.counter >= mark.counter
 
 
 def _with_room(

@@ -14,23 +14,8 @@ from quorate.base.errors import CallerError, WrongType
 from quorate.base.limits import BYTES_PAGED_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX, MEMBERS_PAGED_MAX
 from quorate.base.numbers import amount_of, number_of, refuse_overflow, text_of, total
 from quorate.base.ranges import COUNT_MAX
-from quorate.dynamo.versions.dotted_version_vectors import as_blind, name_of_put
-from quorate.dynamo.versions.record_types import (
-    VALUE,
-    Actor,
-    Context,
-    Element,
-    Elements,
-    ElementValue,
-    Mark,
-    MarkedSum,
-    Record,
-    Sibling,
-    StoredValue,
-    Sum,
-)
+from quorate.dynamo.versions.record_types import VALUE, Actor, Context, Record, Sibling
 from quorate.dynamo.versions.version_vectors import covers
-from quorate.dynamo.versions.write_rules import Rules
 from quorate.node.crdt import elements as read
 from quorate.node.crdt import rescoring, seen, sketches
 from quorate.node.crdt.changes import (
@@ -73,8 +58,11 @@ from quorate.node.crdt.events import NOTHING_KEPT, ElementEvent
 from quorate.node.crdt.hyperloglog import REGISTERS
 from quorate.node.crdt.merge import place_of
 from quorate.node.crdt.sums import is_shard, observed_resets_for, shard_of, without_reset_increments
-from quorate.node.expiry.kept_expiry import KeptExpiry, lifetime_to_keep
+from quorate.node.expiry.kept_expiry import KeptExpiry, expiry_to_keep
 from quorate.node.expiry.key_epochs import holds_values, is_replaced_after
+from quorate.node.versions.algebra import as_blind, name_of_put
+from quorate.node.versions.write_rules import Rules
+from quorate.storage.element_types import Element, Elements, ElementValue, ObservedReset, StoredValue, Sum, SumWithReset
 
 _name: Final = attrgetter("name")
 _ELEMENT_BYTES: Final = 40
@@ -197,21 +185,21 @@ class ElementWrite:
     def _apply_keeping_lifetime(self, changes: tuple[Change, ...]) -> list[Outcome]:
         """Apply changes that write a string, and keep the key's TTL. No rollback is needed: a patch or a guard is
         refused before it changes anything."""
-        event, kept, edited = self.event, self._lifetime_to_keep(), [] if self._string() else self._siblings
+        event, kept, edited = self.event, self._expiry_to_keep(), [] if self._string() else self._siblings
         outcomes: list[Outcome] = [self._patch(one) if one.action == PATCH else self._apply(one) for one in changes]
         event.kept, event.expiry_ms, event.own = kept, max(0, kept.expiry_ms), kept.expiry_ms >= 0
         event.note_edit_of(edited)
         outcomes.append(None)
         return outcomes
 
-    def _lifetime_to_keep(self) -> KeptExpiry:
+    def _expiry_to_keep(self) -> KeptExpiry:
         """The key's TTL after the earlier requests of this event."""
         event = self.event
         if not self.changed:
-            return lifetime_to_keep(self._record, event.now_ms)
+            return expiry_to_keep(self._record, event.now_ms)
         if not self._siblings and not self._now():
             return NOTHING_KEPT
-        kept = event.kept if event.cleared else lifetime_to_keep(self._record, event.now_ms)
+        kept = event.kept if event.cleared else expiry_to_keep(self._record, event.now_ms)
         if event.sets_expiry:
             kept = kept.changed(event.time, event.now_ms, event.expiry_ms)
         return KeptExpiry(kept.origin, kept.changes, event.expiry_ms if event.own else -1, kept.stamp)
@@ -496,7 +484,7 @@ class ElementWrite:
                 continue
             if merges and not (isinstance(value, Sum) and value.run):
                 continue
-            if not (marks and shard_of(element) in marks) and not (type(value) is MarkedSum and value.reset):
+            if not (marks and shard_of(element) in marks) and not (type(value) is SumWithReset and value.reset):
                 return element
         return None
 
@@ -637,7 +625,7 @@ class ElementWrite:
             event.taken += puts
             self.changed |= bool(puts) and event.names_taken()
 
-    def _marks_of_continued(self, name: bytes, elements: list[Element], context: Context) -> list[Mark]:
+    def _marks_of_continued(self, name: bytes, elements: list[Element], context: Context) -> list[ObservedReset]:
         """Observed resets for the shards among `elements` that have grown since `context` was read."""
         runs = [shard_of(element) for element in elements if is_shard(element)]
         marks = []
@@ -649,7 +637,7 @@ class ElementWrite:
             amount = mark.amount
             if earlier is not None and name != read.COUNTER:  # A collection's reader saw the total minus that reset.
                 amount = amount_of(total([amount, earlier.amount]))
-            marks.append(Mark(name, mark.actor, mark.run, mark.counter, mark.time, amount, True))
+            marks.append(ObservedReset(name, mark.actor, mark.run, mark.counter, mark.time, amount, True))
         return marks
 
     def _withdraw(self, name: bytes, elements: list[Element], value: ElementValue) -> int:

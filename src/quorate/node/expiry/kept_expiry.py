@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from quorate.dynamo.versions.dotted_version_vectors import as_blind, kind_of, own_expiry_ms
 from quorate.dynamo.versions.record_types import BLIND, BY_BUCKET, EXPIRY_CHANGED, TOMBSTONE, Record, Sibling
 from quorate.node.crdt.elements import has_names
 from quorate.node.expiry.key_epochs import KeyEpoch, key_epoch_of
 from quorate.node.expiry.origins import Origin, Stamp, next_change, origin_of, stamp_to_write, versions_in
+from quorate.node.versions.algebra import as_blind, kind_of, own_expiry_ms
 
 
 class KeptExpiry(NamedTuple):
@@ -36,7 +36,7 @@ class KeptExpiry(NamedTuple):
         return kind + BLIND if blind and kind else kind  # `as_blind` would count a change.
 
 
-def lifetime_to_keep(record: Record, now_ms: int) -> KeptExpiry:
+def expiry_to_keep(record: Record, now_ms: int) -> KeptExpiry:
     """The lifetime that a reader of `record` sees. An expired key keeps its origin: it may be prolonged elsewhere."""
     found = key_epoch_of(record, now_ms)
     expiry_ms = found.expiry_ms if found.lives and found.own else -1

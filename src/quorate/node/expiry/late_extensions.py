@@ -14,9 +14,10 @@ from typing import Final
 from quorate.base.errors import CallerError
 from quorate.base.limits import EXPIRED_SKETCHES_MAX, EXPIRED_STRINGS_BYTES_MAX, EXPIRED_STRINGS_MAX, EXPIRED_SUMS_MAX
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import TOMBSTONE, Element, Elements, Record, Sibling
-from quorate.dynamo.versions.write_rules import NOTICED_WITHIN_MS, SUPERSEDED_KEPT_MS, Rules
+from quorate.dynamo.versions.record_types import TOMBSTONE, Record, Sibling
 from quorate.node.crdt.elements import COUNTER, HYPERLOGLOG, elements_of_type, has_names
+from quorate.node.versions.write_rules import NOTICED_WITHIN_MS, SUPERSEDED_KEPT_MS, Rules
+from quorate.storage.element_types import Element, Elements
 
 BOUNDARIES_MAX: Final = 16
 """Of recent generations. They are spread over `Rules.under_way_ms`, and generations go with their boundary."""

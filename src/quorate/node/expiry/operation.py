@@ -29,8 +29,6 @@ from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.quorum.put_plan import plan_record
 from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.dynamo.versions.dotted_version_vectors import change_expiry, context_of
-from quorate.dynamo.versions.last_write_wins import unbeaten
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt.changes import GET_AND_EXPIRE, IF_KEY_PRESENT, SWAP_EXPIRY, Change
@@ -39,6 +37,8 @@ from quorate.node.expiry.forward import ExpiryForward
 from quorate.node.leases.lease_table import EXPIRE
 from quorate.node.leases.quorum_lease import OVERTAKEN, QuorumLease
 from quorate.node.store import ExpiryRequest, ExpiryResult
+from quorate.node.versions.algebra import change_expiry, context_of
+from quorate.node.versions.losers import without_losers
 
 if TYPE_CHECKING:
     from quorate.node.router import Router
@@ -132,7 +132,7 @@ class ExpiryOperation:
         if changed is record:
             self._reply(self._result)
             return
-        put_result = PutResult(context_of(changed), len(unbeaten(changed.siblings)))
+        put_result = PutResult(context_of(changed), len(without_losers(changed.siblings)))
         self._write(bucket, placement, key, encode_record(changed), put_result)
 
     def _change_elements(self) -> None:

@@ -35,12 +35,12 @@ from quorate.dynamo.versions.record_types import (
     KIND_MAX,
     TOMBSTONE,
     Dot,
-    Expiry,
     Record,
     Sibling,
 )
 from quorate.dynamo.versions.version_vectors import descends, end_of_block
 from quorate.node.crdt.elements import EXPIRY, elements_of, expiry_elements, latest_time
+from quorate.storage.element_types import Expiry
 
 Origin = tuple[int, ...]
 """The actor and the last counter of a put, or 0 and the HLC time at which a generation of elements began."""
@@ -126,7 +126,7 @@ def _version_of(value: Sibling) -> Version:
     return Version(origin_of(value), changes, own, value.expiry_ms, written_ms, value.dot, stamp_of(value))
 
 
-def with_latest_lifetimes(siblings: list[Sibling], left: Record, right: Record) -> list[Sibling]:
+def with_latest_expiries(siblings: list[Sibling], left: Record, right: Record) -> list[Sibling]:
     """`siblings`, which stand after a merge of both records, with the latest lifetimes of their origins."""
     versions = [version for record in (left, right) for version in versions_in(record)]
     return [_with_latest(one, versions, left, right) if one.origin else one for one in siblings]

@@ -13,21 +13,9 @@ from bisect import bisect_left
 
 from msgspec.structs import replace
 
-from quorate.dynamo.versions.dotted_version_vectors import context_of, with_shown
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import (
-    TOMBSTONE,
-    Context,
-    Dot,
-    Element,
-    Elements,
-    Expiry,
-    Record,
-    Sibling,
-    VersionVector,
-)
+from quorate.dynamo.versions.record_types import TOMBSTONE, Context, Dot, Record, Sibling, VersionVector
 from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
-from quorate.dynamo.versions.write_rules import Rules
 from quorate.node.crdt.elements import EXPIRY, LATEST, elements_of, expiry_elements, has_names, value_elements
 from quorate.node.crdt.merge import place_of
 from quorate.node.crdt.sums import totals_in
@@ -42,6 +30,9 @@ from quorate.node.expiry.late_extensions import (
 )
 from quorate.node.pages.layout import hidden_before, is_paged
 from quorate.node.store import put_context
+from quorate.node.versions.algebra import context_of, with_shown
+from quorate.node.versions.write_rules import Rules
+from quorate.storage.element_types import Element, Elements, Expiry
 
 
 def context_without_unread(context: Context, record: Record, now_ms: int, rules: Rules) -> Context:

@@ -16,7 +16,6 @@ import msgspec
 
 from quorate.base.numbers import number_of
 from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
-from quorate.dynamo.versions.record_types import Pending
 from quorate.node.crdt.elements import HASH, elements_of, elements_of_type, value_of
 from quorate.node.indexes import item_keys
 from quorate.node.indexes.declarations import Index
@@ -25,6 +24,7 @@ from quorate.node.pages import layout
 from quorate.node.pages.members import Members, PagedMembers
 from quorate.node.pages.page_set import PageSet
 from quorate.node.store import got
+from quorate.node.transactions.intent_types import Pending
 from quorate.node.transactions.intents import if_committed
 
 TEXT_BYTES_MAX: Final = 1_024

@@ -16,12 +16,13 @@ write would lose to a delete that another region acknowledged before.
 
 from __future__ import annotations
 
-from quorate.dynamo.versions.dotted_version_vectors import context_of
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import Expiry, Record
+from quorate.dynamo.versions.record_types import Record
 from quorate.node.crdt.changes import IF_UNCHANGED, ONLY_IF_ABSENT, Change, adopts
 from quorate.node.crdt.elements import expiry_elements
 from quorate.node.pages import adoption
+from quorate.node.versions.algebra import context_of
+from quorate.storage.element_types import Expiry
 
 
 def is_conditional(changes: tuple[Change, ...]) -> bool:

@@ -18,10 +18,10 @@ from quorate.base.ranges import (
     StorageKey,
 )
 from quorate.dynamo.quorum.requests import OriginNode
-from quorate.dynamo.versions.record_types import ElementName
 from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
 from quorate.node.crdt.changes import Outcomes
 from quorate.node.leases.takes import Receipt, Take
+from quorate.storage.element_types import ElementName
 
 
 class LeaseAsk(PeerRequest, frozen=True, tag=220):

@@ -34,7 +34,6 @@ from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
 from quorate.dynamo.quorum.messages import ForwardPut
 from quorate.dynamo.quorum.requests import PutReply, PutRequest, PutResult
 from quorate.dynamo.ring.view import Placement
-from quorate.dynamo.versions.dotted_version_vectors import context_of
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.net.messages import NO_PREVIOUS
 from quorate.net.waits import run
@@ -57,6 +56,7 @@ from quorate.node.pages.layout import ELEMENT_BYTES, is_paged, paged_in
 from quorate.node.pages.mark_trees import require_room_for_trees, trees_in
 from quorate.node.pages.puts import kept_as_marks, trees_of
 from quorate.node.pages.selections import foreign_sums
+from quorate.node.versions.algebra import context_of
 
 HOLD_MS: Final = 1_000
 """How long a claim makes others wait. Its node may have died."""

@@ -19,11 +19,11 @@ from quorate.base.errors import Overloaded
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, encode_record
-from quorate.dynamo.versions.write_rules import Rules
 from quorate.net.waits import pause
 from quorate.node.context import NodeContext
 from quorate.node.crdt.elements import EXPIRY
 from quorate.node.crdt.writes import ElementWrite
+from quorate.node.versions.write_rules import Rules
 
 _PART_MEMBERS: Final = 1_000
 """A larger record would hold up the event loop."""

@@ -7,8 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from msgspec.structs import replace
 
 from quorate.base.numbers import amount_of, number_of
-from quorate.dynamo.versions.dotted_version_vectors import name_of_put, with_shown
-from quorate.dynamo.versions.record_types import Context, Element, Record, Sibling
+from quorate.dynamo.versions.record_types import Context, Record, Sibling
 from quorate.dynamo.versions.version_vectors import covers
 from quorate.node.crdt import seen
 from quorate.node.crdt.changes import CLEAR, EXCHANGE, PATCH, REMOVE, REMOVE_SEEN, Change, Outcome, adopts
@@ -17,6 +16,8 @@ from quorate.node.crdt.events import ElementEvent
 from quorate.node.crdt.shard_resets import as_resettable, rest_of
 from quorate.node.crdt.sums import observed_resets_for, shard_of, without_reset_increments
 from quorate.node.leases.takes import Receipt, Span, Take
+from quorate.node.versions.algebra import name_of_put, with_shown
+from quorate.storage.element_types import Element
 
 
 def hands_out(changes: Sequence[Change]) -> bool:

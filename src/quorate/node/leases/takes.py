@@ -28,11 +28,12 @@ from quorate.base.limits import CHANGES_MAX, TAKE_IN_DOUBT_MS_MAX
 from quorate.base.numbers import amount_of, number_of, text_of, total
 from quorate.base.ranges import Amount, Body, Count, Hash
 from quorate.dynamo.quorum.requests import OriginNode
-from quorate.dynamo.versions.record_types import Context, ElementName, Mark, VersionVector
+from quorate.dynamo.versions.record_types import Context, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.node.crdt import seen
 from quorate.node.crdt.changes import EXCHANGE, REMOVE_SEEN, Change, Outcome
 from quorate.node.crdt.elements import COUNTER
+from quorate.storage.element_types import ElementName, ObservedReset
 
 COMPLETIONS_KEPT_MS: Final = TAKE_IN_DOUBT_MS_MAX + 60_000
 """For so long after a turn in doubt, later holders leave receipts. Replicas keep each for as long."""
@@ -84,7 +85,9 @@ def removal_of(take: Take) -> tuple[Change, ...]:
     changes = []
     for name, spans in _by_name(take.spans).items():
         clock = {one.source: one.end for one in sorted(spans, key=lambda one: one.end)}
-        marks = [Mark(name, one.source, one.run[0], one.end, one.run[1], _amount(one)) for one in spans if one.run]
+        marks = [
+            ObservedReset(name, one.source, one.run[0], one.end, one.run[1], _amount(one)) for one in spans if one.run
+        ]
         changes.append(Change(REMOVE_SEEN, name, msgspec.msgpack.encode(Context(clock, marks=tuple(marks)))))
     return tuple(changes)
 

@@ -58,7 +58,6 @@ from quorate.dynamo.gossip.gather import Answers, GatherOperation
 from quorate.dynamo.quorum.get_operation import NO_ROOM, result_of, without_unread
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.quorum.requests import GetRequest, GetResult
-from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import PeerMessage, Status
 from quorate.node.listing.messages import (
@@ -72,6 +71,7 @@ from quorate.node.listing.messages import (
 )
 from quorate.node.store import OTHER_SEGMENT, KeysPage, KeysRequest
 from quorate.node.users.users import covers
+from quorate.node.versions.algebra import resolve_last_write_wins
 from quorate.storage.record_cache import Stored
 
 if TYPE_CHECKING:

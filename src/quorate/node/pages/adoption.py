@@ -17,12 +17,13 @@ import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.dynamo.versions.actor import MEMBER_BITS, member_of
-from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Counter, Element, Paged, Record, VersionVector
+from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Counter, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.crdt.changes import ADOPT, DELETE, Change
 from quorate.node.crdt.elements import value_elements
 from quorate.node.pages.layout import can_be_paged
 from quorate.node.pages.page_set import PageSet
+from quorate.storage.element_types import Element, Paged
 
 BUILDERS: Final = (1 << MEMBER_BITS) - 2
 """In place of a member's number, in the actors of builders."""

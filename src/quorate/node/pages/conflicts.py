@@ -18,7 +18,7 @@ from quorate.base.steps import Divided
 from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS, FLAG_KEEPS_ELEMENTS
 from quorate.dynamo.quorum.second_round import Told
 from quorate.dynamo.versions.record import encode_record
-from quorate.dynamo.versions.record_types import CONTEXT_MARKS_MAX, Context, Record
+from quorate.dynamo.versions.record_types import Context, Record
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.node.crdt.merge import before_each
 from quorate.node.crdt.sums import observed_resets_for
@@ -26,6 +26,7 @@ from quorate.node.pages import mark_trees, tree
 from quorate.node.pages.layout import can_be_paged, elements_in, paged_in, with_order
 from quorate.node.pages.page_set import PageSet, Rows
 from quorate.node.pages.puts import sums_in, trees_of
+from quorate.storage.element_types import CONTEXT_MARKS_MAX
 
 _BYTES_PER_STEP: Final = 1 << 18
 _decode_assigned: Final = msgspec.msgpack.Decoder(list[list[tuple[int, int, int, bytes | None]]]).decode

@@ -10,8 +10,8 @@ from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Record
 from quorate.node.crdt.changes import Change, Outcome
 
 if TYPE_CHECKING:
-    from quorate.dynamo.versions.write_rules import Rules
     from quorate.node.leases.takes import Span
+    from quorate.node.versions.write_rules import Rules
 
 
 class IncrementalWrite:

@@ -19,23 +19,13 @@ from typing import Final
 import msgspec
 
 from quorate.dynamo.versions.record import decode_record
-from quorate.dynamo.versions.record_types import (
-    TOMBSTONE,
-    Actor,
-    Counter,
-    Element,
-    Elements,
-    Expiry,
-    MarkTree,
-    Paged,
-    Record,
-    UnpagedValue,
-)
+from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Counter, Record
 from quorate.node.crdt.elements import COUNTER, EXPIRY, HYPERLOGLOG, SORTED_SET, amount_in, score_of, value_of
 from quorate.node.crdt.shard_resets import oldest_time
 from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.pages import tree
 from quorate.node.pages.page_set import ID_BYTES, PageSet, Row
+from quorate.storage.element_types import Element, Elements, Expiry, Paged, ResetTree, UnpagedValue
 
 ELEMENT_BYTES: Final = 40
 """What an element counts for beside its name and its value. Part of the format."""
@@ -69,7 +59,7 @@ def are_paged(elements: Elements) -> bool:
     for element in reversed(elements):
         if element.name[:1] not in _NEVER_PAGED and element.name != EXPIRY:
             value_type = type(element.value)
-            return value_type is Paged or value_type is MarkTree
+            return value_type is Paged or value_type is ResetTree
     return False
 
 
@@ -80,7 +70,7 @@ def _trees_of(elements: Elements) -> list[Paged]:
         value = element.value
         if type(value) is Paged:
             found.append(value)
-        elif type(value) is MarkTree:
+        elif type(value) is ResetTree:
             found.append(value.tree)
     return found
 
@@ -237,7 +227,7 @@ def unpaged(pages: PageSet, record: Record) -> Record:
         return record
     others, trees = split(pages, record.elements, 0)
     elements = [element for top in trees.values() for element in elements_since(pages, top)]
-    head = [element for element in others if type(element.value) is not MarkTree]
+    head = [element for element in others if type(element.value) is not ResetTree]
     return Record(record.clock, record.siblings, joined(head, elements))
 
 

@@ -9,10 +9,10 @@ from operator import attrgetter
 from typing import Final, TypeVar
 
 from quorate.base.steps import Divided
-from quorate.dynamo.versions.record_types import Element, Elements
 from quorate.node.pages import layout, tree
 from quorate.node.pages.layout import Named, paged_in
 from quorate.node.pages.page_set import PageSet, Row
+from quorate.storage.element_types import Element, Elements
 
 T = TypeVar("T")
 

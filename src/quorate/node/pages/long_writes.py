@@ -14,10 +14,8 @@ from itertools import islice
 from typing import Final
 
 from quorate.base.errors import CallerError, WrongType
-from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
 from quorate.dynamo.versions.record_types import Record
 from quorate.dynamo.versions.version_vectors import descends, join
-from quorate.dynamo.versions.write_rules import Rules
 from quorate.node.crdt.changes import (
     ADD,
     ASSIGN,
@@ -42,6 +40,8 @@ from quorate.node.pages.merge import caught_up
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.partial_records import RecordWrite
+from quorate.node.versions.algebra import resolve_last_write_wins
+from quorate.node.versions.write_rules import Rules
 
 _ACTIONS: Final = (ASSIGN, ADD, RESCORE, REMOVE, REMOVE_SEEN, WITHDRAW)
 _REMOVALS: Final = (REMOVE, REMOVE_SEEN, WITHDRAW)

@@ -30,17 +30,7 @@ from quorate.base.limits import ELEMENTS_BYTES_MAX
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import (
-    Actor,
-    Dot,
-    Element,
-    Elements,
-    Mark,
-    MarkTree,
-    Record,
-    Sum,
-    VersionVector,
-)
+from quorate.dynamo.versions.record_types import Actor, Dot, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, end_of_block
 from quorate.node.crdt.elements import OBSERVED_RESET, elements_of
 from quorate.node.crdt.merge import place_of
@@ -50,6 +40,7 @@ from quorate.node.pages import layout
 from quorate.node.pages.layout import Named, paged_in
 from quorate.node.pages.long_edits import LongEdit
 from quorate.node.pages.page_set import PageSet
+from quorate.storage.element_types import Element, Elements, ObservedReset, ResetTree, Sum
 
 MANY_TREES: Final = 64
 """A key that has so many gets further marks in its record, until that has four times `marks_max`."""
@@ -81,14 +72,14 @@ def trees_in(elements: Elements) -> Elements:
     """The elements that stand for trees of marks."""
     marks = reset_elements(elements)
     end = len(marks)
-    while end and type(marks[end - 1].value) is MarkTree:
+    while end and type(marks[end - 1].value) is ResetTree:
         end -= 1
     return marks[end:]
 
 
 def without_trees(elements: Elements) -> Elements:
     return (
-        tuple([element for element in elements if type(element.value) is not MarkTree])
+        tuple([element for element in elements if type(element.value) is not ResetTree])
         if trees_in(elements)
         else elements
     )
@@ -112,7 +103,7 @@ def require_room_for_trees(before: int, after: int) -> None:
 def kept_as_marks(top: Element, seen: VersionVector, dot: Dot, time: int, reset: bool) -> Element:
     """The marks of the event `dot` for those sums below `top` that `seen` covers."""
     name = _name(top.name, _RESETS, dot[1]) if reset else _name(top.name, _CHECKPOINTS, 0)
-    return Element(name, *dot, time, MarkTree(replace(paged_in(top), order=b""), tuple(sorted(seen.items())), reset))
+    return Element(name, *dot, time, ResetTree(replace(paged_in(top), order=b""), tuple(sorted(seen.items())), reset))
 
 
 def of_other_copies(copies: Iterable[Record], dot: Dot, time: int) -> Elements:
@@ -140,7 +131,9 @@ def with_new(held: Elements, new: Iterable[Element], since: int) -> Elements:
     return trees
 
 
-def with_removals(pages: PageSet, held: Elements, marks: list[Mark], dot: Dot, time: int, fanout: int) -> Elements:
+def with_removals(
+    pages: PageSet, held: Elements, marks: list[ObservedReset], dot: Dot, time: int, fanout: int
+) -> Elements:
     """`held`, with these resets of members of one type in a tree of the actor."""
     kind = marks[0].name[:1]
     own = [
@@ -166,7 +159,7 @@ def with_removals(pages: PageSet, held: Elements, marks: list[Mark], dot: Dot, t
     return _ordered([*[element for element in held if element is not last], tree])
 
 
-def without_old(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[Elements, list[Mark]]:
+def without_old(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[Elements, list[ObservedReset]]:
     """The trees that a write keeps, and the new floor if it drops any.
 
     `in_touch_ms`: for how long all replicas have been reachable. None: one may be cut off, and continue any run.
@@ -187,7 +180,7 @@ def without_old(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[E
         return held, []
     # As a checkpoint that never expires, it counts for no reader.
     return tuple([element for element in held if element.time > floor]), [
-        Mark(b"", ACTOR_MAX, 0, floor, COUNT_MAX, 0, False)
+        ObservedReset(b"", ACTOR_MAX, 0, floor, COUNT_MAX, 0, False)
     ]
 
 
@@ -255,7 +248,7 @@ def first_removed(trees: Elements, kind: bytes) -> bytes:
     return _tree_in(min(resets, key=lambda element: element.time)).tree.root if resets else b""
 
 
-def has_ended(mark: Mark, values: Elements) -> bool:
+def has_ended(mark: ObservedReset, values: Elements) -> bool:
     """True if the run of `mark` is not among `values`."""
     runs = [shard_of(element) for element in elements_of(values, mark.name) if as_resettable(element.value) is not None]
     return (mark.name, mark.actor, mark.run) not in runs
@@ -287,8 +280,8 @@ def _version(element: Element) -> tuple[int, int, bytes]:
     return element.counter, element.time, _tree_in(element).tree.root
 
 
-def _tree_in(element: Element) -> MarkTree:
-    assert isinstance(element.value, MarkTree), "the cell stands for a tree of marks"
+def _tree_in(element: Element) -> ResetTree:
+    assert isinstance(element.value, ResetTree), "the cell stands for a tree of marks"
     return element.value
 
 

@@ -13,7 +13,6 @@ from typing import Final
 from quorate.base.errors import CallerError
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX
 from quorate.dynamo.quorum.requests import Collection
-from quorate.dynamo.versions.record_types import Element, Elements, Paged
 from quorate.node.crdt.elements import LIST, STREAM, elements_of
 from quorate.node.crdt.shard_resets import without_expired
 from quorate.node.crdt.sums import without_reset_increments
@@ -21,6 +20,7 @@ from quorate.node.pages import layout, tree
 from quorate.node.pages.layout import elements_in, paged_in
 from quorate.node.pages.page_set import PageSet, Row
 from quorate.node.pages.selections import Selection, selected
+from quorate.storage.element_types import Element, Elements, Paged
 
 _name: Final = attrgetter("name")
 _CHUNK_MEMBERS_MIN: Final = 32

@@ -10,14 +10,15 @@ from collections.abc import Generator, Iterable, Iterator
 from itertools import chain, islice
 from typing import Final, NamedTuple
 
-from quorate.dynamo.versions.dotted_version_vectors import context_of, sync
-from quorate.dynamo.versions.record_types import Element, Elements, Record, VersionVector
+from quorate.dynamo.versions.record_types import Record, VersionVector
 from quorate.node.crdt.merge import sync_elements
 from quorate.node.pages import layout, mark_trees, tree
 from quorate.node.pages.adoption import is_builder
 from quorate.node.pages.layout import Named, elements_in, is_paged, paged_in
 from quorate.node.pages.long_edits import LongEdit, scattered_per_step
 from quorate.node.pages.page_set import PageSet
+from quorate.node.versions.algebra import context_of, sync
+from quorate.storage.element_types import Element, Elements
 
 SHORT_MERGE_STEPS: Final = 2
 """A merge with more must not run in one turn of the event loop."""

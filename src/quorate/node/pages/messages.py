@@ -17,8 +17,8 @@ from quorate.base.ranges import (
     StorageKey,
 )
 from quorate.dynamo.quorum.messages import WriteReply
-from quorate.dynamo.versions.record_types import PageId
 from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerReply
+from quorate.storage.element_types import PageId
 
 PageIds = Annotated[list[PageId], Meta(max_length=PAGES_ASKED_MAX)]
 

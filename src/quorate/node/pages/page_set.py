@@ -12,9 +12,9 @@ from typing import Final
 import msgspec
 from xxhash import xxh3_128_digest
 
-from quorate.dynamo.versions.record_types import Element
 from quorate.node.pages.incremental_write import IncrementalWrite
 from quorate.node.pages.missing import PagesMissing
+from quorate.storage.element_types import Element
 
 Row = tuple[bytes, bytes, int, int, int]
 """(key, item, count, oldest, newest). In a leaf, the item is a value. In other pages it is the id of a child, with

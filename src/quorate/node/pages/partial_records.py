@@ -17,8 +17,7 @@ from quorate.base.errors import CallerError
 from quorate.base.limits import PAGE_BYTES_MAX
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Element, Elements, Expiry, Mark, Paged, Record
-from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS, Rules
+from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Record
 from quorate.node.crdt.changes import ADD, ADOPT, ASSIGN, CLEAR, EXCHANGE, REMOVE, Change
 from quorate.node.crdt.elements import EXPIRY, LATEST, SORTED_SET, elements_of_type, value_elements
 from quorate.node.crdt.events import PILED_UP_MAX, ElementEvent
@@ -30,6 +29,8 @@ from quorate.node.pages.layout import Named, can_be_paged, hidden_before, is_pag
 from quorate.node.pages.long_edits import scattered_per_step
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
+from quorate.node.versions.write_rules import EXPIRED_KEPT_MS, Rules
+from quorate.storage.element_types import Element, Elements, Expiry, ObservedReset, Paged
 
 _name: Final = attrgetter("name")
 _SMALL: Final = 256
@@ -86,7 +87,7 @@ class PartialRecord:
         self._elements = records[0].elements
         self._mark_trees: Elements = ()
         self._staying_marks: Elements = ()
-        self._floor: list[Mark] = []
+        self._floor: list[ObservedReset] = []
         self._fanout = 0
         self._trees: dict[bytes, Element] = {}
         self._named: dict[bytes, Named] = {}
@@ -299,18 +300,18 @@ class PartialRecord:
         marks, dot = reset_elements(excerpt.elements), (event.actor, event.counter)
         if not marks or len(marks) <= mark_trees.marks_max(self._fanout):
             return others, trees
-        new: dict[bytes, dict[Element, Mark]] = {}
+        new: dict[bytes, dict[Element, ObservedReset]] = {}
         for element in marks:
             mark = element.value
             is_new = element.counter == event.counter and element.actor == event.actor
-            if is_new and isinstance(mark, Mark) and self._has_removed(mark, excerpt.elements):
+            if is_new and isinstance(mark, ObservedReset) and self._has_removed(mark, excerpt.elements):
                 new.setdefault(mark.name[:1], {})[element] = mark
         for moved in new.values():
             trees = mark_trees.with_removals(self._pages, trees, list(moved.values()), dot, event.time, self._fanout)
             others = [element for element in others if element not in moved]
         return others, trees
 
-    def _has_removed(self, mark: Mark, after: Elements) -> bool:
+    def _has_removed(self, mark: ObservedReset, after: Elements) -> bool:
         """True if `mark` is a reset, and the write has removed its run."""
         is_named = mark.name in self._named.get(mark.name[:1], ())
         return mark.reset and is_named and mark_trees.has_ended(mark, after)

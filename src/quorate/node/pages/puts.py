@@ -11,8 +11,7 @@ from collections.abc import Iterable, Sequence
 
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.actor import ACTOR_MAX
-from quorate.dynamo.versions.dotted_version_vectors import context_of, has_ended, has_operation, with_all_attempts
-from quorate.dynamo.versions.record_types import Actor, Context, Element, Elements, Mark, Record, VersionVector
+from quorate.dynamo.versions.record_types import Actor, Context, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, descends, end_of_block
 from quorate.node.crdt.merge import place_of
 from quorate.node.crdt.sums import CONTEXT_SUMS_MAX, may_drop_resets, observed_resets_in, require_room_for_resets
@@ -21,6 +20,8 @@ from quorate.node.pages.layout import can_be_paged, elements_in, is_paged, paged
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
 from quorate.node.retries.operations import stands_alone
+from quorate.node.versions.algebra import context_of, has_ended, has_operation, with_all_attempts
+from quorate.storage.element_types import Element, Elements, ObservedReset
 
 
 def trees_of(record: Record) -> list[Element]:
@@ -131,7 +132,7 @@ def for_totals(pages: PageSet, record: Record, kept: list[Element], context: Con
 
 
 def for_marks(
-    pages: PageSet, record: Record, kept: list[Element], sums: list[Element], more: Sequence[Mark]
+    pages: PageSet, record: Record, kept: list[Element], sums: list[Element], more: Sequence[ObservedReset]
 ) -> list[Element]:
     """The members that stay and have marks, if some marks may have to make room for those of `sums` and `more`."""
     marks = (

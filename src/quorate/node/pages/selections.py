@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from quorate.dynamo.versions.actor import ACTOR_MAX
-from quorate.dynamo.versions.record_types import Actor, Dot, Element, Elements, Sum, VersionVector
+from quorate.dynamo.versions.record_types import Actor, Dot, VersionVector
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.node.crdt.elements import amount_in
 from quorate.node.crdt.shard_resets import without_expired
@@ -22,6 +22,7 @@ from quorate.node.pages.layout import Named, elements_in, paged_in
 from quorate.node.pages.long_edits import LongEdit, scattered_per_step
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet, Row, Rows, Selected
+from quorate.storage.element_types import Element, Elements, Sum
 
 _NEVER: Final = 1 << 64
 _BYTES_PER_STEP: Final = 1 << 18

@@ -26,7 +26,6 @@ from quorate.base.limits import MIB, SCAN_CHUNK_BYTES
 from quorate.base.ports import Space
 from quorate.base.ranges import STORED_BUCKET_BYTES_MAX
 from quorate.dynamo.ring.view import Placement
-from quorate.dynamo.versions.dotted_version_vectors import live_siblings
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, answers, pause, run, together
@@ -36,6 +35,7 @@ from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.pages.layout import member_bytes
 from quorate.node.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, BucketSize, SizesPage, SizesRequest
 from quorate.node.reports.messages import CensusAsk, CensusReply
+from quorate.node.versions.algebra import live_siblings
 from quorate.storage.envelope import unpack
 
 DECODED_MAX: Final = 4_000

@@ -22,7 +22,6 @@ from quorate.base.limits import SCAN_CHUNK_BYTES
 from quorate.base.ports import Space
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, answers, pause, run, together
@@ -32,6 +31,7 @@ from quorate.node.expiry.key_epochs import lives
 from quorate.node.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX
 from quorate.node.reports.key_counts import CountRequest
 from quorate.node.reports.messages import CountAsk, CountReply
+from quorate.node.versions.algebra import resolve_last_write_wins
 from quorate.storage.envelope import unpack
 
 CHUNK_RECORDS: Final = 256

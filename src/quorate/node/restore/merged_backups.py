@@ -20,14 +20,14 @@ from enum import Enum
 from functools import reduce
 
 from quorate.dynamo.versions.actor import member_of
-from quorate.dynamo.versions.dotted_version_vectors import sync
-from quorate.dynamo.versions.last_write_wins import unbeaten
 from quorate.dynamo.versions.record import EXPIRY_CHANGED, Record, VersionVector
-from quorate.dynamo.versions.record_types import Paged
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.consensus.registers import CLOCK_ENTRIES_MAX, latest, pending_of
 from quorate.node.crdt.elements import has_names, value_elements
 from quorate.node.expiry.key_epochs import key_epoch_of
+from quorate.node.versions.algebra import sync
+from quorate.node.versions.losers import without_losers
+from quorate.storage.element_types import Paged
 
 
 class Source(Enum):
@@ -86,7 +86,7 @@ def _strings_synced(left: Record, right: Record) -> Record:
 
 def _have_dropped_each_other(record: Record, held: Record) -> bool:
     """The conversion has kept another sibling than the restore, because a lifetime was changed after the backup."""
-    left, right = [Record(one.clock, unbeaten(one.siblings)) for one in (record, held)]
+    left, right = [Record(one.clock, without_losers(one.siblings)) for one in (record, held)]
     return bool(left.siblings and right.siblings) and not sync(left, right).siblings
 
 

@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial, reduce
 from itertools import zip_longest
 
-from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.dynamo.versions.record_types import NO_BALLOT
+from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.registers import Merge, decode_register, joined
+from quorate.node.versions.algebra import sync
 
 StoredRecord = tuple[bytes, bytes]
 """(storage key, body)"""

@@ -44,15 +44,14 @@ from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import is_read_only
 from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
 from quorate.dynamo.versions.actor import BIRTH_RANDOM_BITS, first_epoch
-from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.dynamo.versions.record_types import NO_BALLOT
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, answers, pause, run, together
 from quorate.node.buckets.bucket_epochs import NOT_STAGED
 from quorate.node.buckets.bucket_ranges import first_bucket
 from quorate.node.buckets.conversion_rules import revives_elements, settled
 from quorate.node.buckets.revived_elements import without_revived
+from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.registers import decode_register, encode_register, trace_in
 from quorate.node.context import NodeContext
 from quorate.node.expiry.key_epochs import lives
@@ -64,6 +63,7 @@ from quorate.node.restore.restored_keys import outcome_of
 from quorate.node.storage import NodeStorage
 from quorate.node.store import Admin, RestoredRecord
 from quorate.node.tombstones.stamps import time_of
+from quorate.node.versions.algebra import resolve_last_write_wins
 
 WRITE_TIMEOUT_MS: Final = 5_000
 PARTITIONS_PER_TURN: Final = 32

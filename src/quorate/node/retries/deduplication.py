@@ -20,7 +20,11 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.limits import ENDED_MAX, READ_OPERATIONS_MIN
-from quorate.dynamo.versions.dotted_version_vectors import (
+from quorate.dynamo.versions.record_types import BLIND, TOMBSTONE, Record, RecordHead, Sibling, VersionVector
+from quorate.dynamo.versions.version_vectors import covers, writes_after
+from quorate.node.retries.messages import DeduplicationEntry
+from quorate.node.retries.retention import is_time, may_have_dropped
+from quorate.node.versions.algebra import (
     has_ended,
     is_derived,
     is_later_attempt,
@@ -29,18 +33,7 @@ from quorate.dynamo.versions.dotted_version_vectors import (
     representatives,
     resolve_last_write_wins,
 )
-from quorate.dynamo.versions.last_write_wins import BEATEN
-from quorate.dynamo.versions.record_types import (
-    BLIND,
-    TOMBSTONE,
-    DeduplicationEntry,
-    Record,
-    RecordHead,
-    Sibling,
-    VersionVector,
-)
-from quorate.dynamo.versions.version_vectors import covers, writes_after
-from quorate.node.retries.retention import is_time, may_have_dropped
+from quorate.node.versions.losers import LOSER
 
 LookUp = Callable[[int], list[DeduplicationEntry]]
 """The known endings of one key's operation."""
@@ -73,7 +66,7 @@ def new_endings(old: Record | None, new: Record) -> list[DeduplicationEntry]:
     changed = [one for one in new.siblings if one.ended and one not in before.siblings]
     if not changed:
         return []
-    known = {0, BEATEN}
+    known = {0, LOSER}
     for sibling in before.siblings:
         known.update([entry for entry in sibling.ended if entry != sibling.operation])
     ids = {name_of_operation(one.operation): one.operation for one in before.siblings if one.operation}

@@ -13,8 +13,6 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.requests import PutReply, PutRequest
 from quorate.dynamo.ring.view import Placement
-from quorate.dynamo.versions.dotted_version_vectors import context_of, name_of_put
-from quorate.dynamo.versions.new_versions import FirstRound
 from quorate.dynamo.versions.record import decode_record
 from quorate.dynamo.versions.version_vectors import join
 from quorate.net.waits import run
@@ -24,6 +22,8 @@ from quorate.node.retries.late_attempts import Question
 from quorate.node.retries.operations import FORGOTTEN, shows
 from quorate.node.retries.repeats import is_repeat
 from quorate.node.retries.retention import may_have_dropped
+from quorate.node.versions.algebra import context_of, name_of_put
+from quorate.node.versions.new_versions import FirstRound
 
 _INTERRUPTED: Final = "an earlier attempt may have been done, and the search for it was interrupted; retry later"
 

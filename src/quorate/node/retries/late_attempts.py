@@ -21,7 +21,6 @@ from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Dot, Record, VersionVector, encode_record
-from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS
 from quorate.net.messages import Status
 from quorate.net.waits import admission, answers, pause, run, survive
 from quorate.node.regions.messages import BacklogAsk
@@ -29,6 +28,7 @@ from quorate.node.retries.deduplication import attempts_in_doubt, covered
 from quorate.node.retries.deduplication_store import ENDINGS
 from quorate.node.retries.messages import DeduplicationAsk, DeduplicationReply
 from quorate.node.storage import NodeStorage
+from quorate.node.versions.write_rules import EXPIRED_KEPT_MS
 from quorate.storage.commit_queue import no_waiter
 
 log = logging.getLogger(__name__)

@@ -14,7 +14,7 @@ from quorate.base.ranges import (
     Hash,
     StorageKey,
 )
-from quorate.dynamo.versions.record_types import DeduplicationEntry
+from quorate.dynamo.versions.record_types import Actor, Counter
 from quorate.net.messages import PeerMessage, PeerReply
 
 
@@ -31,3 +31,7 @@ class DeduplicationAsk(PeerMessage, frozen=True, tag=233):
 
     replies = (DeduplicationReply,)
     checks_key = True
+
+
+DeduplicationEntry = tuple[Hash, Actor, Counter, Count]
+"""An operation, and the dot and time of a write that lists it as ended (`node.retries.deduplication`)."""

@@ -8,9 +8,9 @@ from typing import Final
 from quorate.base.errors import CallerError
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.dynamo.quorum.requests import AGE_MAX_MS, AGE_UNKNOWN, PutRequest
-from quorate.dynamo.versions.dotted_version_vectors import has_ended, has_operation
-from quorate.dynamo.versions.last_write_wins import is_beaten, unbeaten
 from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
+from quorate.node.versions.algebra import has_ended, has_operation
+from quorate.node.versions.losers import is_loser, without_losers
 
 FOREIGN_CONTEXT: Final = (
     "this context belongs to another key: pass the context that a get or put of this key gave, or none to replace what "
@@ -58,4 +58,4 @@ def done_before(record: Record, request: PutRequest) -> Sibling | None:
 
 def stands_alone(done: Sibling, record: Record) -> bool:
     """True if a retry of a put that replaces everything finds nothing left to replace beside its attempt `done`."""
-    return len(record.siblings) == 1 or (len(unbeaten(record.siblings)) == 1 and not is_beaten(done))
+    return len(record.siblings) == 1 or (len(without_losers(record.siblings)) == 1 and not is_loser(done))

@@ -18,15 +18,10 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash, split_storage_key
 from quorate.dynamo.quorum.requests import FIRST_ATTEMPT, PutRequest, PutResult
 from quorate.dynamo.ring.view import Placement
-from quorate.dynamo.versions.dotted_version_vectors import has_ended, has_lost, without_unseen_rounds
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.last_write_wins import unbeaten
-from quorate.dynamo.versions.new_versions import Coordinated
 from quorate.dynamo.versions.record import Context, Record, encode_record
-from quorate.dynamo.versions.record_types import PARTIAL
 from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.version_vectors import descends
-from quorate.dynamo.versions.write_rules import EXPIRED_KEPT_MS
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt.elements import has_names
 from quorate.node.crdt.removals import overlap
@@ -35,6 +30,11 @@ from quorate.node.expiry.unread import context_after_put
 from quorate.node.pages.puts import unread
 from quorate.node.retries.operations import AGE_ASSUMED, FORGOTTEN, age_of, done_before, shows
 from quorate.node.retries.retention import KEY_IS_FULL, has_long_list, is_full, is_long
+from quorate.node.versions.algebra import has_ended, has_lost, without_unseen_rounds
+from quorate.node.versions.losers import without_losers
+from quorate.node.versions.new_versions import Coordinated
+from quorate.node.versions.write_rules import EXPIRED_KEPT_MS
+from quorate.storage.element_types import PARTIAL
 
 if TYPE_CHECKING:
     from quorate.node.router import Router
@@ -77,7 +77,8 @@ def judge(
         seen = {} if request.context is None else without_unseen_rounds(record, request.context).clock
         since = 0 if request.context is None else request.context.since
         result = PutResult(
-            context_after_put(unread(record, seen), seen, None, key_hash(key), since), len(unbeaten(record.siblings))
+            context_after_put(unread(record, seen), seen, None, key_hash(key), since),
+            len(without_losers(record.siblings)),
         )
         return result, encode_record(record), found[1], NO_PREVIOUS, False
     if record is not None and _stands_beside_elements(record, request):

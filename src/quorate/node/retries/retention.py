@@ -14,7 +14,7 @@ from typing import Final
 
 from quorate.base.limits import ENDED_MAX, READ_OPERATIONS_MIN, RETRIES_IN_CONTACT_MAX, RETRIES_MAX
 from quorate.dynamo.versions.record import Record
-from quorate.dynamo.versions.write_rules import Rules
+from quorate.node.versions.write_rules import Rules
 
 SHORT_LIST_MAX: Final = ENDED_MAX + READ_OPERATIONS_MIN
 """The longest list without the time of a retry, and in a context token."""

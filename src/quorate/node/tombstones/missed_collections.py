@@ -54,9 +54,9 @@ from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import decode_record
-from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import admission, answers, pause, run, survive
+from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.consensus.registers import decode_register
 from quorate.node.crdt.messages import PartialWrite
 from quorate.node.membership.current_ring import HESITATION_MS

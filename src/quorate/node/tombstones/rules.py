@@ -72,14 +72,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.dynamo.versions.dotted_version_vectors import context_of, live_siblings, representatives
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.last_write_wins import is_beaten, unbeaten
 from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
 from quorate.node.crdt.elements import has_names, latest_time
 from quorate.node.expiry.key_epochs import lives
 from quorate.node.pages import mark_trees
 from quorate.node.tombstones.stamps import time_of
+from quorate.node.versions.algebra import context_of, live_siblings, representatives
+from quorate.node.versions.losers import is_loser, without_losers
 
 NEVER: Final = 1 << 63
 """Later than every time."""
@@ -122,7 +122,7 @@ def _dead_since_each(siblings: list[Sibling]) -> list[int]:
     shown = [as_read.get(one.dot, one) for one in representatives(siblings)]
     found = []
     for sibling, other in zip(siblings, shown, strict=True):
-        is_hidden = is_beaten(sibling) and not is_beaten(other)
+        is_hidden = is_loser(sibling) and not is_loser(other)
         found.append(min(other.time >> LOGICAL_BITS if is_hidden else dead_since_ms(sibling), dead_since_ms(other)))
     return found
 
@@ -152,7 +152,7 @@ def collected(record: Record, horizon_ms: int) -> Record | None:
     if has_names(record.elements):
         if context_of(record).time >> LOGICAL_BITS < horizon_ms and not lives(record, horizon_ms - 1):
             return None
-        standing = unbeaten(record.siblings)
+        standing = without_losers(record.siblings)
         if any(sibling.kind != TOMBSTONE for sibling in standing):
             left = [sibling for sibling in record.siblings if sibling in standing or sibling in left]
     elif not left and is_old:

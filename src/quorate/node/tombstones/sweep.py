@@ -53,17 +53,17 @@ from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
-from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.dynamo.versions.record_types import NO_BALLOT
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import admission, answers, pause, run, survive
+from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.registers import decode_register, pending_in
 from quorate.node.storage import NodeStorage
 from quorate.node.tombstones.collector import TombstoneCollector
 from quorate.node.tombstones.messages import HoldsAsk
 from quorate.node.tombstones.rules import collectable, collected
 from quorate.node.tombstones.waiting_proofs import Batch, Entry
+from quorate.node.versions.algebra import resolve_last_write_wins
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import unpack
 

@@ -16,10 +16,10 @@ from typing import Final
 
 from quorate.base import limits
 from quorate.dynamo.quorum.requests import PutRequest
-from quorate.dynamo.versions.record_types import CommitRecord, KeyName, Step
 from quorate.net.waits import Wait, run, together
 from quorate.node.context import NodeContext
 from quorate.node.transactions.backup_pause import BackupPause
+from quorate.node.transactions.intent_types import CommitRecord, KeyName, Step
 from quorate.node.transactions.protocol import APPLY, FORGET
 from quorate.node.transactions.steps import send, send_to_all
 

@@ -15,7 +15,7 @@ from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.quorum.requests import GetResult, PutReply, PutRequest, PutResult
-from quorate.dynamo.versions.record_types import CommitRecord, Context, Intent, KeyName, Step
+from quorate.dynamo.versions.record_types import Context
 from quorate.net.waits import pause, run
 from quorate.node.buckets.live_buckets import is_refusal
 from quorate.node.consensus.watches import Watches
@@ -24,6 +24,7 @@ from quorate.node.pages.replica.tree_builder import TreeBuilder
 from quorate.node.router import Router
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.commit_records import FORGET_AFTER_MS, OwnMarks
+from quorate.node.transactions.intent_types import CommitRecord, Intent, KeyName, Step
 from quorate.node.transactions.protocol import (
     ABORTED,
     APPLY,

@@ -18,7 +18,7 @@ from quorate.base.keyspace import bucket_name, key_hash, prefix_end, split_stora
 from quorate.base.limits import MIB
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import BucketView
-from quorate.dynamo.versions.record_types import Intent, Record
+from quorate.dynamo.versions.record_types import Record
 from quorate.net.messages import Status
 from quorate.node.consensus.registers import Merge, is_majority, latest, pending_in, pending_of, register_of_peer
 from quorate.node.context import NodeContext
@@ -27,6 +27,7 @@ from quorate.node.pages.merge import synced
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet, id_of, page_key, rows_in
 from quorate.node.store import got
+from quorate.node.transactions.intent_types import Intent
 from quorate.node.transactions.intents import if_committed, is_marked
 from quorate.node.transactions.messages import SnapshotRead, SnapshotReply, SnapshotRows
 from quorate.node.transactions.snapshot_pins import SnapshotPins

@@ -10,10 +10,11 @@ from quorate.base.errors import Overloaded, StorageError
 from quorate.base.keyspace import key_hash, storage_key
 from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
 from quorate.dynamo.quorum.requests import GetResult
-from quorate.dynamo.versions.record_types import NO_BALLOT, KeyName
+from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.context import NodeContext
 from quorate.node.expiry.key_epochs import has_expired
 from quorate.node.store import got
+from quorate.node.transactions.intent_types import KeyName
 
 
 def guess(node: NodeContext, name: KeyName) -> GetResult | None:

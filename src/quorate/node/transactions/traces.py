@@ -16,7 +16,7 @@ import msgspec
 
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ranges import COUNT_MAX, Bucket, Count
-from quorate.dynamo.versions.record_types import Pending, Trace
+from quorate.node.transactions.intent_types import Pending, Trace
 
 TRACED_BUCKETS_MAX: Final = 1_000
 """Maximum number of buckets that one node notes. Beyond it, all buckets count as traced."""

@@ -26,9 +26,7 @@ from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.keyspace import bucket_name, canonical_name, prefix_end, slot_of_name, split_storage_key, storage_key
 from quorate.base.ports import Space
 from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
-from quorate.dynamo.versions.dotted_version_vectors import context_of, resolve_last_write_wins
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.dynamo.versions.record_types import DeduplicationEntry, KeyName
 from quorate.node.consensus.registers import joined, may_have_pending
 from quorate.node.pages.layout import may_be_paged, roots_in
 from quorate.node.pages.merge import synced
@@ -37,7 +35,10 @@ from quorate.node.pages.page_set import PAGES, PageSet
 from quorate.node.restore.merged_records import StoredRecord, merged_records
 from quorate.node.retries.deduplication import with_names_restored
 from quorate.node.retries.deduplication_store import ENDINGS, endings_in
+from quorate.node.retries.messages import DeduplicationEntry
+from quorate.node.transactions.intent_types import KeyName
 from quorate.node.transactions.intents import restored
+from quorate.node.versions.algebra import context_of, resolve_last_write_wins
 from quorate.server.backups.pages import BackupPages
 from quorate.server.backups.parts import Backup
 from quorate.storage.envelope import unpack

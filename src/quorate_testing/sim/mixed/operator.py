@@ -11,7 +11,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.ring.transition import StagedRing, Transition
 from quorate.dynamo.versions.actor import epoch_of
 from quorate.dynamo.versions.record import decode_record
-from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot
+from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.consensus.registers import decode_register
 from quorate.node.node import Node
 from quorate.node.pages.page_set import PageSet

@@ -9,12 +9,10 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum import second_round
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
-from quorate.dynamo.versions import dotted_version_vectors, new_versions, records
+from quorate.dynamo.versions import records
 from quorate.dynamo.versions.actor import make_actor
-from quorate.dynamo.versions.dotted_version_vectors import is_derived, winner
 from quorate.dynamo.versions.epochs import Epochs
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.new_versions import Coordinated, NewVersions
 from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
 from quorate.dynamo.versions.version_vectors import join
 from quorate.net.messages import NO_PREVIOUS
@@ -23,6 +21,9 @@ from quorate.node.crdt import events
 from quorate.node.retries import deduplication_store, operations
 from quorate.node.router import Router
 from quorate.node.store import ExpiryRequest, ExpiryResult
+from quorate.node.versions import algebra, new_versions
+from quorate.node.versions.algebra import is_derived, winner
+from quorate.node.versions.new_versions import Coordinated, NodeVersions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
@@ -93,7 +94,7 @@ def a_repeated_operation_is_done_twice(patches: Patches) -> None:
     unseen_because="a node must be cut off between storing a retried write and sending it; a scenario covers it",
 )
 def no_attempt_ends_with_another(patches: Patches) -> None:
-    patches.replace(dotted_version_vectors, "latest_of", lambda ended: ())
+    patches.replace(algebra, "latest_of", lambda ended: ())
     patches.replace(new_versions, "latest_of", lambda ended: ())
 
 
@@ -111,8 +112,8 @@ def a_write_names_no_operation(patches: Patches) -> None:
     def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write_wins: bool) -> Context:
         return replace(seen, ended=genuine_read(record, replace(seen, operations=()), now_ms, last_write_wins).ended)
 
-    genuine_puts, genuine_read = dotted_version_vectors.unfinished_puts, dotted_version_vectors.with_puts_read
-    patches.replace(dotted_version_vectors, "unfinished_puts", unfinished_puts)
+    genuine_puts, genuine_read = algebra.unfinished_puts, algebra.with_puts_read
+    patches.replace(algebra, "unfinished_puts", unfinished_puts)
     patches.replace(events, "unfinished_puts", unfinished_puts)
     patches.replace(new_versions, "with_puts_read", with_puts_read)
 
@@ -147,7 +148,7 @@ def a_lifetime_is_changed_by_a_put(patches: Patches) -> None:
 
 @mutant("Of two lifetimes of a value, the shorter one wins.", ("life",))
 def the_earlier_lifetime_counts(patches: Patches) -> None:
-    patches.replace(dotted_version_vectors, "_one_of", lambda one, twin: min(one, twin, key=lambda copy: copy.kind))
+    patches.replace(algebra, "_one_of", lambda one, twin: min(one, twin, key=lambda copy: copy.kind))
 
 
 @mutant("In lww buckets, the earliest write wins.", ("D",))
@@ -174,7 +175,7 @@ def the_wall_clock_overrules_causality(patches: Patches) -> None:
         record = Record(after.clock, [latest])
         return result, encode_record(record), marker, previous_digest, replaces_all
 
-    genuine = patches.replace(NewVersions, "coordinate", coordinate)
+    genuine = patches.replace(NodeVersions, "coordinate", coordinate)
 
 
 @mutant("Replicas do not report values that a put should have replaced.", ("O",))
@@ -190,16 +191,16 @@ def what_a_put_has_not_replaced_is_not_reported(patches: Patches) -> None:
 def the_second_round_never_makes_a_new_event(patches: Patches) -> None:
     def again(self: Any, key: Any, found: Any, body: Any, told: Any, last_write_wins: bool) -> Any:
         sent = decode_record(body)
-        new = dotted_version_vectors.sync(found[0] or sent, Record(join(sent.clock, told.clock), sent.siblings))
+        new = algebra.sync(found[0] or sent, Record(join(sent.clock, told.clock), sent.siblings))
         return PutResult(told, len(new.siblings)), encode_record(new), 0, NO_PREVIOUS, False
 
-    patches.replace(NewVersions, "second_round", again)
+    patches.replace(NodeVersions, "second_round", again)
 
 
 @mutant("The context of a put covers siblings that its writer has not seen.", ("D",))
 def the_context_of_a_put_covers_everything(patches: Patches) -> None:
     def context_after_put(record: Record, seen: Any, own: Any, key_hash: int, since: int) -> Any:
-        return dotted_version_vectors.context_of(record, key_hash)
+        return algebra.context_of(record, key_hash)
 
     patches.replace(new_versions, "context_after_put", context_after_put)
 

@@ -12,8 +12,6 @@ from quorate.base.keyspace import storage_key
 from quorate.data.session import Session
 from quorate.dynamo.quorum import second_round
 from quorate.dynamo.ring import metadata, regions
-from quorate.dynamo.versions import dotted_version_vectors, new_versions
-from quorate.dynamo.versions.record_types import Element
 from quorate.node import router, store
 from quorate.node.buckets import bucket_changes, conversion
 from quorate.node.consensus import register_values
@@ -32,6 +30,8 @@ from quorate.node.regions.moved_copies import MovedCopy
 from quorate.node.restore import restoring
 from quorate.node.retries import repeats
 from quorate.node.retries.recent_operations import RecentOperations
+from quorate.node.versions import algebra, new_versions
+from quorate.storage.element_types import Element
 from quorate_testing.sim.faults import KINDS
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import Plant, mutant
@@ -114,7 +114,7 @@ def the_buckets_ttl_does_not_restart(patches: Patches) -> None:
     faults=("region cut",),
 )
 def an_append_undoes_an_expire(patches: Patches) -> None:
-    patches.replace(dotted_version_vectors, "with_latest_lifetimes", lambda siblings, left, right: siblings)
+    patches.replace(algebra, "with_latest_expiries", lambda siblings, left, right: siblings)
 
 
 @mutant(

@@ -6,11 +6,11 @@ from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 from quorate.dynamo.quorum.get_operation import GetOperation
-from quorate.dynamo.versions.record_types import NO_BALLOT, Ballot
 from quorate.node.consensus import acceptor, proposer, register_values, registers
 from quorate.node.consensus.promises import Promises
 from quorate.node.consensus.proposer import RegisterOperation
 from quorate.node.consensus.register_store import RegisterStore
+from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.consensus.votes import RegisterVotes
 from quorate_testing.sim.faults import MEMBERSHIP, SET_BACK
 from quorate_testing.sim.mutants.patches import Patches

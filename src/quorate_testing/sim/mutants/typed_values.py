@@ -7,12 +7,12 @@ from typing import Any
 from quorate.dynamo.quorum import replica
 from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS
-from quorate.dynamo.versions import dotted_version_vectors
 from quorate.dynamo.versions.record import Element, Elements, Record
 from quorate.node import values
 from quorate.node.crdt import missed_writes, writes
 from quorate.node.crdt.elements import amount_in
 from quorate.node.crdt.merge import place_of
+from quorate.node.versions import algebra
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
@@ -30,7 +30,7 @@ def a_merge_drops_what_others_have_added(patches: Patches) -> None:
         merged: Elements = genuine(left, right)
         return merged if merged == right.elements else left.elements
 
-    genuine = patches.replace(dotted_version_vectors, "sync_elements", sync_elements)
+    genuine = patches.replace(algebra, "sync_elements", sync_elements)
 
 
 @mutant("A merge brings removed members back.", ("cells",), TYPED, FEW)
@@ -40,7 +40,7 @@ def a_merge_brings_removed_members_back(patches: Patches) -> None:
             sorted({place_of(element): element for element in left.elements + right.elements}.values(), key=place_of)
         )
 
-    patches.replace(dotted_version_vectors, "sync_elements", sync_elements)
+    patches.replace(algebra, "sync_elements", sync_elements)
 
 
 @mutant("An increment replaces the partial sum of another node.", ("cells",), TYPED, FEW)

@@ -7,8 +7,8 @@ from typing import Final
 from quorate.base.errors import DamagedRecord
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
-from quorate.dynamo.versions.record_types import Pending
 from quorate.node.consensus.registers import pending_in
+from quorate.node.transactions.intent_types import Pending
 from quorate.storage.envelope import unpack
 from quorate_testing.sim.cluster import Cluster
 

@@ -9,9 +9,9 @@ import pytest
 from quorate.base import limits
 from quorate.dynamo.quorum.requests import GetRequest, PutRequest
 from quorate.dynamo.ring.buckets import BucketTable
-from quorate.dynamo.versions.context import decode_context
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.node.store import KeysRequest
+from quorate.node.versions.context_tokens import decode_context
 from tests.unit.resp_session import Session
 
 

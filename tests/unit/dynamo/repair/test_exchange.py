@@ -15,9 +15,9 @@ from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.repair.exchange import SETTLE_MS
 from quorate.dynamo.repair.messages import LeafKeys, LeafKeysReply, TreeSums
-from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.record import Record, Sibling, decode_record
 from quorate.net.messages import PeerMessage
+from quorate.node.versions.algebra import sync
 from tests.unit.exchange_cluster import (
     MOVED,
     ROOTS,

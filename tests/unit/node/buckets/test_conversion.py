@@ -16,10 +16,10 @@ from quorate.dynamo.hints.hint import unpack_hint
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
 from quorate.dynamo.ring.transition import Stage
-from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.restore.merged_records import merged_records
 from quorate.node.store import Admin, ExpiryRequest, MembershipChange, RestoredRecord
+from quorate.node.versions.algebra import resolve_last_write_wins, sync
 from tests.unit.cluster_client import session_of
 from tests.unit.conversion_cluster import ConversionCluster, add, beside_a_plan, started
 from tests.unit.resp_session import command

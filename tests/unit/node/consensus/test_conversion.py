@@ -11,8 +11,8 @@ from quorate.base.keyspace import storage_key
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.quorum.requests import GetRequest, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.dynamo.versions.record_types import Ballot
 from quorate.net.messages import PeerMessage
+from quorate.node.consensus.register_types import Ballot
 from quorate.node.consensus.registers import decode_register, joined
 from quorate.node.crdt.changes import ADD, IF_ABSENT, Change
 from quorate.node.crdt.elements import COUNTER

@@ -8,8 +8,8 @@ from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Record, Sibling
-from quorate.dynamo.versions.record_types import NO_BALLOT
 from quorate.dynamo.versions.version_vectors import covers
+from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.register_values import RegisterValue
 from quorate.node.consensus.registers import CLOCK_ENTRIES_MAX, decode_register, encode_register
 from quorate.node.consensus.votes import FORGOTTEN_KEY

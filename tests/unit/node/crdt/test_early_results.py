@@ -7,10 +7,10 @@ import pytest
 from quorate.dynamo.quorum.messages import Conflict, ForwardReply
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import encode_record
-from quorate.dynamo.versions.write_rules import Rules
 from quorate.node.crdt.changes import ASSIGN, Change
 from quorate.node.crdt.messages import EarlyResult
 from quorate.node.pages.page_set import PageSet
+from quorate.node.versions.write_rules import Rules
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.paged_cluster import client
 from tests.unit.small_cluster import SmallCluster

@@ -7,9 +7,10 @@ from itertools import product
 import pytest
 
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import Element, Expiry, Record
+from quorate.dynamo.versions.record_types import Record
 from quorate.node.crdt.elements import EXPIRY, LATEST
 from quorate.node.expiry import key_epochs
+from quorate.storage.element_types import Element, Expiry
 
 NOW_MS = 100
 EARLY, LATE = 10 << LOGICAL_BITS, 60 << LOGICAL_BITS

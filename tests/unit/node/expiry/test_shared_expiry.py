@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.dynamo.versions.dotted_version_vectors import as_blind, live_siblings, with_bucket_lifetime, with_lifetime
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import BY_BUCKET, TOMBSTONE, VALUE, Record, Sibling
 from quorate.node.tombstones.rules import collected
+from quorate.node.versions.algebra import as_blind, live_siblings, with_bucket_expiry, with_own_expiry
 
 
 def written(actor: int, at_ms: int, kind: int, expiry_ms: int = 0) -> Sibling:
@@ -19,8 +19,8 @@ def written(actor: int, at_ms: int, kind: int, expiry_ms: int = 0) -> Sibling:
     [
         written(2, 20, as_blind(VALUE), 100),
         written(2, 20, as_blind(BY_BUCKET), 100),
-        with_lifetime(written(2, 20, as_blind(BY_BUCKET)), 100, now_ms=0),
-        with_bucket_lifetime(written(2, 20, as_blind(BY_BUCKET)), 100),
+        with_own_expiry(written(2, 20, as_blind(BY_BUCKET)), 100, now_ms=0),
+        with_bucket_expiry(written(2, 20, as_blind(BY_BUCKET)), 100),
     ],
 )
 def test_an_older_value_is_collected_with_the_one_that_was_to_replace_it(newer: Sibling) -> None:

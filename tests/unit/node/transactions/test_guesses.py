@@ -9,14 +9,15 @@ import pytest
 
 from quorate.dynamo.quorum.messages import Read
 from quorate.dynamo.quorum.requests import PutRequest
-from quorate.dynamo.versions.dotted_version_vectors import context_of
-from quorate.dynamo.versions.record_types import Context, Step
+from quorate.dynamo.versions.record_types import Context
 from quorate.node.consensus.messages import RegisterAccept, RegisterAsk
 from quorate.node.consensus.register_values import RegisterValue
 from quorate.node.consensus.registers import decode_register, senders_of
 from quorate.node.transactions import intents
 from quorate.node.transactions.commit_records import FORGET_AFTER_MS
+from quorate.node.transactions.intent_types import Step
 from quorate.node.transactions.protocol import ABORTED, CHECK
+from quorate.node.versions.algebra import context_of
 from tests.unit.fake_store import FakeClock
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 

@@ -30,9 +30,9 @@ from quorate.data import paged_reads
 from quorate.data.tables import protection
 from quorate.data.typed_values import siblings_of
 from quorate.dynamo.ring.buckets import ALL_REGIONS, DEFAULTS, FOLLOW, BucketProperties
-from quorate.dynamo.versions.context import encode_context
 from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.node.store import KeysPage, KeysRequest
+from quorate.node.versions.context_tokens import encode_context
 
 
 async def list_buckets(call: Call) -> web.StreamResponse:

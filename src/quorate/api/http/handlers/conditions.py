@@ -25,9 +25,9 @@ from quorate.data import paged_reads
 from quorate.data.typed_values import siblings_of
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import needs_serialised
-from quorate.dynamo.versions.context import decode_context, encode_context
 from quorate.dynamo.versions.record import Context
 from quorate.node.crdt.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
+from quorate.node.versions.context_tokens import decode_context, encode_context
 
 CONDITIONS: Final = ("If-Match", "If-None-Match", "If-Unmodified-Since")
 ATTEMPTS_MAX: Final = 8

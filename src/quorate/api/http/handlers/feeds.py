@@ -21,9 +21,9 @@ from quorate.api.http.problems import Problem
 from quorate.base.limits import HTTP_PIECE_BYTES
 from quorate.data import feeds
 from quorate.data.typed_values import siblings_of
-from quorate.dynamo.versions.context import encode_context
 from quorate.node.indexes.declarations import feed_change
 from quorate.node.indexes.feed_protocol import POLL_MS, Repeats
+from quorate.node.versions.context_tokens import encode_context
 
 EVENT_STREAM: Final = "text/event-stream"
 IDLE_POLLS: Final = 50

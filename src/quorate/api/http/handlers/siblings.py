@@ -27,8 +27,8 @@ from quorate.api.http.preconditions import byte_range, is_unchanged
 from quorate.api.http.problems import Problem
 from quorate.data.typed_values import siblings_of
 from quorate.dynamo.quorum.requests import GetResult
-from quorate.dynamo.versions.context import encode_context
 from quorate.dynamo.versions.record import Context, Sibling
+from quorate.node.versions.context_tokens import encode_context
 
 MULTIPART_TYPE: Final = "multipart/mixed"
 CONTENT_TYPE_DEFAULT: Final = "application/octet-stream"

@@ -21,8 +21,8 @@ from quorate.data.keys import Key
 from quorate.data.lifetimes import BUCKET
 from quorate.data.rights import Need
 from quorate.dynamo.quorum.requests import PutRequest
-from quorate.dynamo.versions.context import decode_context
 from quorate.node.crdt.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
+from quorate.node.versions.context_tokens import decode_context
 
 
 class ConditionDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

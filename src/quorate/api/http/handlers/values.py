@@ -24,8 +24,8 @@ from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
 from quorate.data.typed_values import is_typed
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
-from quorate.dynamo.versions.context import encode_context
 from quorate.dynamo.versions.record import Context
+from quorate.node.versions.context_tokens import encode_context
 
 _NO_BODY_MAX = 64 * 1024
 

@@ -39,10 +39,10 @@ from quorate.data.session import Session
 from quorate.data.typed_values import is_typed, siblings_of
 from quorate.dynamo.quorum.requests import AGE_MAX_MS, AGE_UNKNOWN, GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import TTL_S_MAX
-from quorate.dynamo.versions.context import context_token, decode_context
 from quorate.dynamo.versions.record import Context, Sibling
 from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_PRESENT, IF_UNCHANGED
 from quorate.node.retries.operations import AGE_ASSUMED
+from quorate.node.versions.context_tokens import context_token, decode_context
 
 if TYPE_CHECKING:
     from quorate.api.resp.connection import RespConnection

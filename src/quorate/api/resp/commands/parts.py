@@ -18,8 +18,8 @@ from quorate.data.lifetimes import follows_bucket
 from quorate.data.rights import Need, require
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import TTL_S_MAX
-from quorate.dynamo.versions.context import decode_context
 from quorate.dynamo.versions.record import Context
+from quorate.node.versions.context_tokens import decode_context
 
 
 async def get_part(call: Call, arguments: list[bytes]) -> bytes:

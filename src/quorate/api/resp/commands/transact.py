@@ -23,8 +23,8 @@ from quorate.data.conditional_writes import Condition, snapshot, write_if
 from quorate.data.lifetimes import BUCKET
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import TTL_S_MAX
-from quorate.dynamo.versions.context import decode_context
 from quorate.node.crdt.changes import IF_UNCHANGED
+from quorate.node.versions.context_tokens import decode_context
 
 
 async def _transact(call: Call, arguments: list[bytes]) -> bytes:

@@ -8,7 +8,6 @@ from typing import Final
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
-from quorate.dynamo.versions.write_rules import Rules
 from quorate.net.waits import pause, run
 from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import WaitingRequest
@@ -17,6 +16,7 @@ from quorate.node.pages.layout import roots_of
 from quorate.node.pages.long_writes import rehearsing
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.selections import BEING_SELECTED, LongSelection
+from quorate.node.versions.write_rules import Rules
 
 REHEARSALS_MAX: Final = 8
 """Of one write, if its record keeps being replaced. The write then takes one long step."""

@@ -6,7 +6,6 @@ from collections.abc import Callable
 
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.actor import ACTOR_MAX
-from quorate.dynamo.versions.new_versions import Coordinated, FirstRound, Redo
 from quorate.dynamo.versions.record import (
     Context,
     Element,
@@ -18,13 +17,14 @@ from quorate.dynamo.versions.record import (
 )
 from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.version_vectors import descends, join
-from quorate.dynamo.versions.write_rules import HEALTHY, Rules
 from quorate.node.crdt.merge import before_each
 from quorate.node.pages import layout, mark_trees, puts
 from quorate.node.pages.layout import is_paged, paged_in
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.selections import foreign_sums
 from quorate.node.storage import NodeStorage
+from quorate.node.versions.new_versions import Coordinated, FirstRound, Redo
+from quorate.node.versions.write_rules import HEALTHY, Rules
 
 
 class PagedPuts:
@@ -44,7 +44,7 @@ class PagedPuts:
         first: FirstRound | None = None,
         rules: Rules = HEALTHY,
     ) -> Coordinated:
-        """As `NewVersions.coordinate`, or the second round. Also raises `StorageError`, such as `LongSelection`."""
+        """As `NodeVersions.coordinate`, or the second round. Also raises `StorageError`, such as `LongSelection`."""
         if first is not None:
             return self._second_round(key, found, first, last_write_wins)
         record = found[0]

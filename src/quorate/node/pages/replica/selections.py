@@ -13,13 +13,13 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX, PAGE_FETCHES_MAX
 from quorate.base.node_ports import Ports
-from quorate.dynamo.versions.record_types import Element
 from quorate.net.waits import pause, run
 from quorate.node.pages.layout import paged_in, roots_of
 from quorate.node.pages.long_edits import LongEdit
 from quorate.node.pages.page_set import PageSet, Selected
 from quorate.node.pages.replica.store import SELECTING, PageStore
 from quorate.node.pages.selections import LongSelection, selecting
+from quorate.storage.element_types import Element
 
 _KEPT_PER_KEY: Final = 4
 _BUSY: Final = Failure("overloaded", "too many requests wait for a pass over a large collection", [], 100)

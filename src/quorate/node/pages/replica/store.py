@@ -33,7 +33,6 @@ from quorate.base.limits import (
 )
 from quorate.base.ports import Clock
 from quorate.base.steps import Wait
-from quorate.dynamo.versions.dotted_version_vectors import sync
 from quorate.dynamo.versions.record import Record, decode_record
 from quorate.net.messages import PeerMessage
 from quorate.node.pages.layout import is_paged, may_be_paged, roots_of
@@ -44,6 +43,7 @@ from quorate.node.pages.page_log import ENTRY_PAGES_MAX, entry_of, ids_in, pages
 from quorate.node.pages.page_set import LEAF, Made, PageSet, Rows, Selections, children_in, id_of, page_key, rows_in
 from quorate.node.pages.replica.page_logs import PageLogs
 from quorate.node.pages.selections import LongSelection
+from quorate.node.versions.algebra import sync
 from quorate.storage.commit_queue import CommitQueue
 
 log: Final = logging.getLogger(__name__)

@@ -30,10 +30,10 @@ from quorate.base.errors import CallerError
 from quorate.base.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX, ENDED_MAX
 from quorate.compat.format_1.events import is_format_1, renumbered_context
 from quorate.dynamo.versions.actor import epoch_of
-from quorate.dynamo.versions.dotted_version_vectors import without_unread_strings
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, in_order
-from quorate.dynamo.versions.record_types import PARTIAL, Mark
 from quorate.node.retries.retention import SHORT_LIST_MAX
+from quorate.node.versions.algebra import without_unread_strings
+from quorate.storage.element_types import PARTIAL, ObservedReset
 
 _VERSION: Final = b"\x01"
 _CHECK_BYTES: Final = 4
@@ -99,7 +99,7 @@ def decode_context(token: str | bytes) -> Context:
     return renumbered_context(context) if is_format_1(payload[1:]) else context
 
 
-def _encoded(context: Context, marks: Sequence[Mark]) -> bytes:
+def _encoded(context: Context, marks: Sequence[ObservedReset]) -> bytes:
     """Trailing fields that have their defaults are left out, to keep usual tokens short."""
     shown, operations, since, unread = context.shown, context.operations, context.since, context.unread
     fields = (context.clock, context.time, context.key_hash, context.ended, marks, shown, operations, since, unread)

@@ -6,7 +6,9 @@ import pytest
 
 from quorate.base.limits import ENDED_MAX
 from quorate.dynamo.versions.actor import make_actor
-from quorate.dynamo.versions.dotted_version_vectors import (
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Context, Record, Sibling, check
+from quorate.dynamo.versions.version_vectors import BLOCK
+from quorate.node.versions.algebra import (
     context_after,
     context_of,
     has_ended,
@@ -18,8 +20,6 @@ from quorate.dynamo.versions.dotted_version_vectors import (
     winner,
     with_all_attempts,
 )
-from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Context, Record, Sibling, check
-from quorate.dynamo.versions.version_vectors import BLOCK
 
 A, B = make_actor(1, 1), make_actor(2, 1)
 

@@ -22,7 +22,48 @@ from quorate.base.ports import Clock
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import member_of, remembers, unobstructed, vouches
-from quorate.dynamo.versions.dotted_version_vectors import (
+from quorate.dynamo.versions.epochs import Epochs
+from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
+from quorate.dynamo.versions.record import (
+    TOMBSTONE,
+    Actor,
+    Context,
+    Dot,
+    Record,
+    Sibling,
+    VersionVector,
+    decode_record,
+    encode_record,
+)
+from quorate.dynamo.versions.records import Previous
+from quorate.dynamo.versions.version_vectors import covers, descends, end_of_block
+from quorate.net.messages import NO_PREVIOUS
+from quorate.node.crdt.changes import EXCHANGE, PATCH, Change
+from quorate.node.crdt.elements import has_names
+from quorate.node.crdt.merge import before_each, unseen_elements
+from quorate.node.crdt.sums import (
+    context_resets_in,
+    lacks_totals,
+    misses_register_write,
+    outgrows_log,
+    with_observed_resets,
+)
+from quorate.node.expiry.kept_expiry import KeptExpiry, expiry_to_keep
+from quorate.node.expiry.late_extensions import spared_strings, with_room
+from quorate.node.expiry.unread import (
+    clock_before,
+    context_after_put,
+    context_with_room,
+    strings_before,
+    with_unread,
+    without_strings,
+)
+from quorate.node.leases.conditional_writes import can_follow
+from quorate.node.pages.page_set import PageSet
+from quorate.node.pages.partial_records import RecordWrite
+from quorate.node.retries.operations import ENDED, FOREIGN_CONTEXT, done_before, stands_alone
+from quorate.node.retries.retention import time_of_retry
+from quorate.node.versions.algebra import (
     as_blind,
     client_context,
     context_of,
@@ -44,49 +85,8 @@ from quorate.dynamo.versions.dotted_version_vectors import (
     with_puts_read,
     without_unseen_rounds,
 )
-from quorate.dynamo.versions.epochs import Epochs
-from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
-from quorate.dynamo.versions.last_write_wins import is_beaten, unbeaten
-from quorate.dynamo.versions.record import (
-    TOMBSTONE,
-    Actor,
-    Context,
-    Dot,
-    Record,
-    Sibling,
-    VersionVector,
-    decode_record,
-    encode_record,
-)
-from quorate.dynamo.versions.records import Previous
-from quorate.dynamo.versions.version_vectors import covers, descends, end_of_block
-from quorate.dynamo.versions.write_rules import HEALTHY, Rules
-from quorate.net.messages import NO_PREVIOUS
-from quorate.node.crdt.changes import EXCHANGE, PATCH, Change
-from quorate.node.crdt.elements import has_names
-from quorate.node.crdt.merge import before_each, unseen_elements
-from quorate.node.crdt.sums import (
-    context_resets_in,
-    lacks_totals,
-    misses_register_write,
-    outgrows_log,
-    with_observed_resets,
-)
-from quorate.node.expiry.kept_expiry import KeptExpiry, lifetime_to_keep
-from quorate.node.expiry.late_extensions import spared_strings, with_room
-from quorate.node.expiry.unread import (
-    clock_before,
-    context_after_put,
-    context_with_room,
-    strings_before,
-    with_unread,
-    without_strings,
-)
-from quorate.node.leases.conditional_writes import can_follow
-from quorate.node.pages.page_set import PageSet
-from quorate.node.pages.partial_records import RecordWrite
-from quorate.node.retries.operations import ENDED, FOREIGN_CONTEXT, done_before, stands_alone
-from quorate.node.retries.retention import time_of_retry
+from quorate.node.versions.losers import is_loser, without_losers
+from quorate.node.versions.write_rules import HEALTHY, Rules
 
 Coordinated = tuple[PutResult, bytes, int, int, bool]
 """What a put leads to: its result, the new record's bytes and marker, the digest it was built on (or `NO_PREVIOUS`),
@@ -141,7 +141,7 @@ def _spares_strings(change: Change) -> bool:
 
 def _result_of_retry(record: Record, seen: Context | None, done: Sibling | None, name: int) -> PutResult:
     clock, since = ({}, 0) if seen is None else (seen.clock, seen.since)
-    return PutResult(context_after_put(record, clock, done, name, since), len(unbeaten(record.siblings)))
+    return PutResult(context_after_put(record, clock, done, name, since), len(without_losers(record.siblings)))
 
 
 def _ended_before(record: Record, marker: int, request: PutRequest, name: int) -> Coordinated:
@@ -163,7 +163,7 @@ def _has_lost(here: Record, new: Record, told: Context, last_write_wins: bool) -
 
     It has then lost by its time to a value that it now removes, or to a late attempt that such a value has ended.
     """
-    if all(map(is_beaten, new.siblings)):
+    if all(map(is_loser, new.siblings)):
         return last_write_wins and bool(here.siblings) and told.time < context_of(here).time
     operations = [one.operation for one in new.siblings if one.operation]
     return any(one in told.ended or name_of_operation(one) in told.ended for one in operations)
@@ -196,7 +196,7 @@ def _as_later_round(made: Coordinated) -> Coordinated:
     return result, encode_record(Record(record.clock | dot, siblings, record.elements)), made[2], made[3], made[4]
 
 
-class NewVersions:
+class NodeVersions:
     """The events of this store."""
 
     __slots__ = ("_clock", "_epochs", "_hybrid_clock", "_member", "_view")
@@ -243,7 +243,7 @@ class NewVersions:
             if seen.unread and record is not None:
                 seen = context_with_room(seen, record, len(request.value), self._clock.wall_ms(), rules)
             seen = self._checked(record, without_unseen_rounds(record, seen), last_write_wins)
-            if request.keeps_expiry and (kept := self._lifetime_to_keep(record, seen)).origin:
+            if request.keeps_expiry and (kept := self._expiry_to_keep(record, seen)).origin:
                 return self._add_keeping(found, name, seen, request, kept, ttl_ms, last_write_wins, rules)
         kind, expiry_ms = self._kind_and_expiry(key, request, ttl_ms, replaces_all)
         return self._add(
@@ -271,11 +271,11 @@ class NewVersions:
         kind, expiry_ms = request.lifetime(ttl_ms, now_ms)
         return as_blind(kind) if request.context is None else kind, expiry_ms
 
-    def _lifetime_to_keep(self, record: Record | None, seen: Context) -> KeptExpiry:
+    def _expiry_to_keep(self, record: Record | None, seen: Context) -> KeptExpiry:
         """If this store lacks what the writer has seen, the lifetime that the writer has read is the better one."""
         if record is None or not descends(record.clock, seen.clock):
             return KeptExpiry()
-        return lifetime_to_keep(record, self._clock.wall_ms())
+        return expiry_to_keep(record, self._clock.wall_ms())
 
     def _add_keeping(
         self,
@@ -340,7 +340,7 @@ class NewVersions:
             record = sync(record, Record({done.actor: done.counter, event.actor: event.counter}, [event]))
             done = event
         if seen is None and not record.elements:
-            result = PutResult(client_context(record, name), len(unbeaten(record.siblings)))
+            result = PutResult(client_context(record, name), len(without_losers(record.siblings)))
         else:
             result = _result_of_retry(record, seen, done, name)
         return result, encode_record(record), marker, NO_PREVIOUS, replaces_all
@@ -463,7 +463,11 @@ class NewVersions:
             if has_lost or context_of(here).time <= told.time or not (new.siblings or new.elements):
                 if not is_taken:
                     return Redo(own, seen, before_each(kept, seen.clock) if kept or has_lost else None)
-                if len(unbeaten(here.siblings)) > 1 or has_names(here.elements) or not descends(here.clock, told.clock):
+                if (
+                    len(without_losers(here.siblings)) > 1
+                    or has_names(here.elements)
+                    or not descends(here.clock, told.clock)
+                ):
                     raise CallerError(_TAKEN)
                 new = here  # The taker has replaced all that this put had to.
         if last_write_wins:
@@ -471,7 +475,7 @@ class NewVersions:
         operations = operations_of([one for one in new.siblings if one.operation == own.operation])
         clock, marks = before_each(kept, seen.clock), context_resets_in(new.elements)
         seen = Context(clock, seen.time, seen.key_hash, seen.ended, marks, (own.actor,), operations)
-        return PutResult(seen, len(unbeaten(new.siblings))), encode_record(new), marker, NO_PREVIOUS, False
+        return PutResult(seen, len(without_losers(new.siblings))), encode_record(new), marker, NO_PREVIOUS, False
 
     def redo(self, key: bytes, found: Previous, redo: Redo) -> Coordinated:
         own, name = redo.own, key_hash(key)

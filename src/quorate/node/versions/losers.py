@@ -19,32 +19,32 @@ from msgspec.structs import replace
 from quorate.base.limits import ENDED_CEILING
 from quorate.dynamo.versions.record import Sibling
 
-BEATEN: Final = 0x7A11ED << 40
+LOSER: Final = 0x7A11ED << 40
 """The first entry of `Sibling.ended`, because a further field would change the encoding of every record. It has the
 prefix of derived names, which no client's id has."""
 
 
-def is_beaten(sibling: Sibling) -> bool:
-    return bool(sibling.ended) and sibling.ended[0] == BEATEN
+def is_loser(sibling: Sibling) -> bool:
+    return bool(sibling.ended) and sibling.ended[0] == LOSER
 
 
-def any_beaten(siblings: list[Sibling]) -> bool:
+def has_loser(siblings: list[Sibling]) -> bool:
     for sibling in siblings:  # noqa: SIM110 - as in `version_vectors`
-        if is_beaten(sibling):
+        if is_loser(sibling):
             return True
     return False
 
 
-def as_beaten(sibling: Sibling) -> Sibling:
-    return sibling if is_beaten(sibling) else replace(sibling, ended=(BEATEN, *sibling.ended[1 - ENDED_CEILING :]))
+def as_loser(sibling: Sibling) -> Sibling:
+    return sibling if is_loser(sibling) else replace(sibling, ended=(LOSER, *sibling.ended[1 - ENDED_CEILING :]))
 
 
 def unmarked(sibling: Sibling) -> Sibling:
-    return replace(sibling, ended=sibling.ended[1:]) if is_beaten(sibling) else sibling
+    return replace(sibling, ended=sibling.ended[1:]) if is_loser(sibling) else sibling
 
 
-def unbeaten(siblings: list[Sibling]) -> list[Sibling]:
+def without_losers(siblings: list[Sibling]) -> list[Sibling]:
     """Those that are not beaten. All, if the winner is gone and `resolve_last_write_wins` has not run yet."""
     if len(siblings) < 2:
         return siblings
-    return [one for one in siblings if not is_beaten(one)] or siblings
+    return [one for one in siblings if not is_loser(one)] or siblings

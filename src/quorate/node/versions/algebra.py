@@ -37,9 +37,8 @@ from quorate.base.limits import (
     READ_OPERATIONS_MIN,
     REQUEST_TIMEOUT_MAX_MS,
 )
-from quorate.compat.format_1.aliases import alias_of
+from quorate.dynamo.versions.aliases import alias_of
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS, TIME_MAX
-from quorate.dynamo.versions.last_write_wins import BEATEN, any_beaten, as_beaten, is_beaten, unbeaten, unmarked
 from quorate.dynamo.versions.record import (
     BY_BUCKET,
     EMPTY_CONTEXT,
@@ -56,11 +55,12 @@ from quorate.dynamo.versions.record import (
 )
 from quorate.dynamo.versions.record_types import BLIND
 from quorate.dynamo.versions.version_vectors import BLOCK, descends, end_of_block, join
-from quorate.dynamo.versions.write_rules import Rules
 from quorate.node.crdt.elements import latest_time
 from quorate.node.crdt.merge import before_each, sync_elements, unseen_elements
-from quorate.node.expiry.origins import may_get_earlier_change, next_change, stamp_to_write, with_latest_lifetimes
+from quorate.node.expiry.origins import may_get_earlier_change, next_change, stamp_to_write, with_latest_expiries
 from quorate.node.retries.retention import is_long, is_time, may_have_dropped, still_needed
+from quorate.node.versions.losers import LOSER, as_loser, has_loser, is_loser, unmarked, without_losers
+from quorate.node.versions.write_rules import Rules
 
 _NAME_BITS: Final = 40
 _DOT_PREFIX: Final = 0x7A11ED
@@ -90,7 +90,7 @@ def sync(left: Record, right: Record) -> Record:
 def _sync_with_elements(left: Record, right: Record) -> Record:
     elements = sync_elements(left, right)
     merged = sync(Record(left.clock, left.siblings), Record(right.clock, right.siblings))
-    siblings = with_latest_lifetimes(merged.siblings, left, right) if _any_origin(merged.siblings) else merged.siblings
+    siblings = with_latest_expiries(merged.siblings, left, right) if _any_origin(merged.siblings) else merged.siblings
     for side in (left, right):
         if elements == side.elements and siblings == side.siblings and merged.clock == side.clock:
             return side
@@ -128,7 +128,7 @@ def _merge(left: Record, right: Record) -> Record:
             kept[dot] = sibling
     siblings = [kept[dot] for dot in sorted(kept)]
     if _any_origin(siblings):
-        siblings = with_latest_lifetimes(siblings, left, right)
+        siblings = with_latest_expiries(siblings, left, right)
     for side in (left, right):
         if clock == side.clock and siblings == side.siblings:
             return side
@@ -142,8 +142,8 @@ def _one_of(sibling: Sibling, twin: Sibling) -> Sibling:
     least choose alike, or repair would never come to an end."""
     if sibling == twin:
         return sibling
-    if is_beaten(sibling) != is_beaten(twin):
-        return _one_of(as_beaten(sibling), as_beaten(twin))
+    if is_loser(sibling) != is_loser(twin):
+        return _one_of(as_loser(sibling), as_loser(twin))
     return max(sibling, twin, key=_content)
 
 
@@ -230,7 +230,7 @@ def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
     With the time of a retry, all those ids stay, and the latest time comes last (`retries`).
     """
     entries = dict.fromkeys(ended)
-    entries.pop(BEATEN, None)
+    entries.pop(LOSER, None)
     once = tuple(entries)
     latest_retry = 0
     for one in once:
@@ -345,7 +345,7 @@ def change_expiry(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: b
     The same object if there is nothing to change.
     """
     siblings = [
-        with_lifetime(sibling, expiry_ms, now_ms)
+        with_own_expiry(sibling, expiry_ms, now_ms)
         if is_live(sibling, now_ms) and (expiry_ms or bucket_has_ttl or not _is_permanent(sibling))
         else sibling
         for sibling in record.siblings
@@ -379,7 +379,7 @@ def as_blind(kind: int) -> int:
     return (kind or EXPIRY_CHANGED) + BLIND
 
 
-def with_lifetime(sibling: Sibling, expiry_ms: int, now_ms: int) -> Sibling:
+def with_own_expiry(sibling: Sibling, expiry_ms: int, now_ms: int) -> Sibling:
     """The same event with an expiry that a command has set, which wins over the one that it had."""
     if expiry_ms:  # `grace` counts from the expiry, so it goes back only as far as a slow clock needs.
         expiry_ms = max(expiry_ms, now_ms - CLOCK_SKEW_MAX_MS)
@@ -390,7 +390,7 @@ def with_lifetime(sibling: Sibling, expiry_ms: int, now_ms: int) -> Sibling:
     return _with_expiry(sibling, max(changes, after) * EXPIRY_CHANGED + (sibling.kind & BLIND), expiry_ms)
 
 
-def with_bucket_lifetime(sibling: Sibling, expiry_ms: int) -> Sibling:
+def with_bucket_expiry(sibling: Sibling, expiry_ms: int) -> Sibling:
     """The same event with an expiry from the bucket's `ttl`. A change by a command wins over it."""
     below_next_change = (sibling.kind // EXPIRY_CHANGED + 1) * EXPIRY_CHANGED - BY_BUCKET + (sibling.kind & BLIND)
     return _with_expiry(sibling, min(sibling.kind + BY_BUCKET, below_next_change), expiry_ms)
@@ -532,7 +532,7 @@ def with_all_attempts(record: Record, seen: Context) -> Context:
     known.update([sibling.operation for sibling in siblings if clock.get(sibling.actor, 0) >= sibling.counter])
     known.discard(0)
     attempts = {}
-    unseen: list[Actor] = []  # A later sibling of such an actor cannot be covered alone (`compat.format_1.aliases`).
+    unseen: list[Actor] = []  # A later sibling of such an actor cannot be covered alone (`dynamo.versions.aliases`).
     for sibling, representative in zip(siblings, representatives(siblings), strict=True):
         if clock.get(sibling.actor, 0) < sibling.counter and (
             sibling.operation in known
@@ -615,12 +615,12 @@ def representatives(siblings: list[Sibling]) -> list[Sibling]:
 
     For a sibling that is `beaten`, readers go by the winner.
     """
-    standing = unbeaten(siblings)
+    standing = without_losers(siblings)
     found = _representatives(standing)
     if len(standing) == len(siblings):
         return found
     shown = found[standing.index(winner(standing))]
-    return [shown if is_beaten(one) else found[standing.index(one)] for one in siblings]
+    return [shown if is_loser(one) else found[standing.index(one)] for one in siblings]
 
 
 def _representatives(siblings: list[Sibling]) -> list[Sibling]:
@@ -678,13 +678,13 @@ def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Recor
     A replica that stores or sends the result `keeps_losers`: those whose ids are still needed stay as `beaten`.
     """
     siblings = record.siblings
-    if record.elements and siblings and all(map(is_beaten, siblings)):  # A write of elements has removed the winner.
+    if record.elements and siblings and all(map(is_loser, siblings)):  # A write of elements has removed the winner.
         return Record(record.clock, [], record.elements)
     if len(siblings) < 2:
         return record
     rivals = [unmarked(one) for one in siblings]
     kept = _winners(rivals)
-    if keeps_losers or any_beaten(siblings):
+    if keeps_losers or has_loser(siblings):
         kept += _needed_losers(rivals, kept, keeps_losers)
     kept.sort(key=by_dot)
     return record if kept == siblings else Record(record.clock, kept, record.elements)
@@ -726,7 +726,7 @@ def _needed_losers(siblings: list[Sibling], winners: list[Sibling], with_names: 
         may_win = is_in_doubt and may_have_dropped(one.ended) and one.operation != winners[-1].operation
         may_end_a_retry = with_names and any(map(names_operation, unknown))
         if may_win or may_end_a_retry or not all(map(is_derived, unknown)):
-            needed.append(as_beaten(one))
+            needed.append(as_loser(one))
             listed.update(one.ended)
             operations.add(one.operation)
     return needed
@@ -734,9 +734,11 @@ def _needed_losers(siblings: list[Sibling], winners: list[Sibling], with_names: 
 
 def has_lost(record: Record, operation: int) -> bool:
     """True if `record` holds the write `operation` only as `beaten`, and nobody has replaced it."""
-    if not any_beaten(record.siblings) or has_operation(record, operation) is None:
+    if not has_loser(record.siblings) or has_operation(record, operation) is None:
         return False
-    return not has_ended(record, operation) and all(one.operation != operation for one in unbeaten(record.siblings))
+    return not has_ended(record, operation) and all(
+        one.operation != operation for one in without_losers(record.siblings)
+    )
 
 
 def has_operation(record: Record, operation: int) -> Sibling | None:
