@@ -6,8 +6,8 @@ import random
 
 import pytest
 
+from quorate.base.hyperloglog import registers_of
 from quorate.node.crdt.elements import HYPERLOGLOG
-from quorate.node.crdt.hyperloglog import registers_of
 from quorate.node.crdt.sketches import Sketch, sketch_in
 from quorate.storage.element_types import Element
 

@@ -10,7 +10,7 @@ from urllib.parse import unquote_to_bytes
 
 from quorate.dynamo.quorum.messages import Write
 from quorate.node.crdt.messages import PartialWrite
-from quorate.node.leases.messages import TakeNotice
+from quorate.node.leases.messages import TakePrepare
 from tests.unit.redis_cluster import AP, EU, US, Regions, TaggedCluster, on_key, send
 from tests.unit.resp_session import Session
 
@@ -106,13 +106,13 @@ def faults_of(cluster: TaggedCluster, origin: int) -> dict[str, tuple[Callable[[
     return faults
 
 
-def change_after_each_notice(cluster: TaggedCluster, changes: int, is_dropped: Callable[[Any], bool]) -> list[Any]:
+def change_after_each_prepare(cluster: TaggedCluster, changes: int, is_dropped: Callable[[Any], bool]) -> list[Any]:
     """The value is the number of changes so far. Returns the notices."""
     cluster.call(cluster.first, on_key("SET @ 0"))
     transmit, notices = cluster.transmit, []
 
     def change_value(sender: int, target: int, message: Any) -> None:
-        if isinstance(message, TakeNotice):
+        if isinstance(message, TakePrepare):
             notices.append(message)
             if len(notices) <= changes:
                 send(cluster, cluster.first, on_key(f"SET @ {len(notices)}"))

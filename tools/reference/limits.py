@@ -75,7 +75,7 @@ _REQUESTS: Final = (
      f"{_time(limits.REQUEUE_MS_MAX)} if a node has more than {limits.ABANDONED_POPS_MAX:,} pops in flight. "
      "The node then logs `could not put back`."),
     ("Wait for the outcome of a pop or `GETDEL` in an always-writable bucket", _time(limits.TAKE_IN_DOUBT_MS_MAX),
-     f"Meanwhile each replica keeps receipts for up to {limits.RECEIPT_SPANS_MAX:,} versions. Beyond either limit, "
+     f"Meanwhile each replica keeps receipts for up to {limits.COMPLETION_RANGES_MAX:,} versions. Beyond either limit, "
      "the reply is `UNKNOWN`, and contains the data."),
     ("Transaction", f"{limits.TRANSACTION_COMMANDS_MAX:,} commands and {_size(limits.TRANSACTION_BYTES_MAX)}", ""),
     ("Keys of an isolated transaction or script", f"{limits.ISOLATED_KEYS_MAX:,}",

@@ -205,7 +205,7 @@ ABANDONED_POPS_MAX: Final = 10_000
 """With more pops in flight than this, a node gives up after `REQUEUE_MS_MAX`."""
 TAKE_IN_DOUBT_MS_MAX: Final = 5 * 60 * 1000
 """How long a node asks for the outcome of a pop or GETDEL in an always-writable bucket."""
-RECEIPT_SPANS_MAX: Final = 200_000
+COMPLETION_RANGES_MAX: Final = 200_000
 """The versions in all receipts that a replica keeps (`node.leases.takes`). The oldest go first."""
 CLIENT_OUTPUT_BYTES_HIGH: Final = 4 * MIB
 CLIENT_OUTPUT_BYTES_LOW: Final = 1 * MIB

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
+from quorate.base.hyperloglog import estimate, registers_of
 from quorate.data import paged_reads
 from quorate.data.keys import Key
 from quorate.data.lifetimes import string_put
@@ -33,7 +34,6 @@ from quorate.node.crdt.changes import (
     string_with_type,
 )
 from quorate.node.crdt.elements import COUNTER, HYPERLOGLOG, LIST, SORTED_SET, STREAM, score_of, value_of, values
-from quorate.node.crdt.hyperloglog import estimate, registers_of
 from quorate.node.pages.members import Members
 from quorate.storage.element_types import ElementValue
 

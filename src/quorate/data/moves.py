@@ -57,7 +57,7 @@ async def in_turn(session: Session, key: Key, body: Callable[[Session], Operatio
     If the lock has expired, the write fails. The lock needs no majority and no other region, so the write must be one
     that merges.
     """
-    session.claim = token = _new_token(session)
+    session.lock_token = token = _new_token(session)
     try:
         await claim_target(session, key, ends_ms)
         result = await body(session)
@@ -72,7 +72,7 @@ async def in_turn(session: Session, key: Key, body: Callable[[Session], Operatio
 
 async def claim_target(session: Session, key: Key, ends_ms: float = 0) -> None:
     """Take or renew the session's lock on `key`. If the lock had expired, others may have written the key since."""
-    await _claim(session, key, Change(LOCK_TARGET, b"", session.claim), ends_ms)
+    await _claim(session, key, Change(LOCK_TARGET, b"", session.lock_token), ends_ms)
 
 
 def _new_token(session: Session) -> int:
@@ -85,8 +85,8 @@ async def _with_claims(session: Session, source: Key, keys: list[Key], body: Cal
     try:
         for key in sorted(keys):  # All moves lock their keys in the same order, to avoid deadlocks.
             asked.append(key)
-            claim = Change(LOCK_SOURCE if key == source else LOCK_TARGET, b"", token)
-            answer = await _claim(session, key, claim)
+            lock_token = Change(LOCK_SOURCE if key == source else LOCK_TARGET, b"", token)
+            answer = await _claim(session, key, lock_token)
             if key == source and session.coordinates_edits(key):
                 session.claimed = key, answer.context.clock
         result = await body(session)
@@ -100,8 +100,8 @@ async def _with_claims(session: Session, source: Key, keys: list[Key], body: Cal
     return result
 
 
-async def _claim(session: Session, key: Key, claim: Change, ends_ms: float = 0) -> PutResult:
-    while isinstance(answer := await _ask(session, key, claim), Failure):
+async def _claim(session: Session, key: Key, lock_token: Change, ends_ms: float = 0) -> PutResult:
+    while isinstance(answer := await _ask(session, key, lock_token), Failure):
         if answer.kind == "unknown":
             raise Failed(replace(answer, kind="unavailable", message=_NO_TURN))
         if answer.kind != "overloaded" or session.database.clock.monotonic_ms() >= ends_ms or not session.connected:
@@ -113,13 +113,13 @@ async def _claim(session: Session, key: Key, claim: Change, ends_ms: float = 0) 
 async def _ask(session: Session, key: Key, change: Change) -> PutResult | Failure:
     """Send a lock request. It uses a separate session, because it does not count as a write of the command."""
     apart = session.fork()
-    apart.claim = 0
+    apart.lock_token = 0
     return await apart.outcome(apart.put(PutRequest(*key, changes=(change,))))
 
 
 async def _release(session: Session, keys: list[Key], token: int) -> list[Key]:
     """Release the locks, and return the keys whose locks had not expired."""
-    session.claimed, session.claim = None, 0
+    session.claimed, session.lock_token = None, 0
     answers = {key: await _ask(session, key, Change(RELEASE, b"", token)) for key in reversed(keys)}
     return [key for key, answer in answers.items() if isinstance(answer, PutResult) and answer.outcomes[0]]
 

@@ -83,7 +83,7 @@ class Session:
         """True if a commit of several keys needs no completion record, because its commit record lasts long enough."""
         self.claimed: tuple[Key, VersionVector] | None = None
         """The source key of a move, and the writes that a read of it must include."""
-        self.claim = 0
+        self.lock_token = 0
         """The token of the lock that this session's writes require, or 0."""
         self.moved: tuple[Key, MovedCopy] | None = None
         """The target key of a move and its copy, if other regions must store that copy first."""
@@ -194,8 +194,8 @@ class Session:
             request = replace(request, w=options.w, strict=options.strict, timeout_ms=self.left_ms())
         if self.moved is not None and self.moved[0] == (request.bucket, request.key) and self.moved[1].w:
             request = replace(request, w=max(request.w, self.moved[1].w), strict=True)
-        if self.claim:
-            request = replace(request, claim=self.claim)
+        if self.lock_token:
+            request = replace(request, lock_token=self.lock_token)
         size = _size_of_request(request)
         self.hold(size)
         answer: PutResult | Failure

@@ -18,6 +18,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from quorate.base.errors import CallerError
+from quorate.base.hyperloglog import REGISTER_MAX, REGISTERS, estimate
 from quorate.base.limits import ELEMENT_NAME_BYTES_MAX, ELEMENTS_MAX, KIB
 from quorate.base.steps import Divided, finished
 from quorate.data import long_json
@@ -41,7 +42,6 @@ from quorate.node.crdt.elements import (
     value_of,
     values,
 )
-from quorate.node.crdt.hyperloglog import REGISTER_MAX, REGISTERS, estimate
 from quorate.storage.element_types import Elements, ElementValue
 
 MEDIA_TYPES: Final = {

@@ -190,7 +190,7 @@ class Node:
             self.peers.on_restarted()
         try:
             self.storage.trees.start()
-            self.storage.receipts.load(self._is_newborn)
+            self.storage.completions.load(self._is_newborn)
             self._mark_receipts()
             self.bootstrap.restore()
             self.missed.start()
@@ -216,7 +216,7 @@ class Node:
 
     def _mark_receipts(self) -> None:
         try:
-            self.storage.receipts.mark()
+            self.storage.completions.mark()
         except StorageError as error:
             self.on_disk_failed(error)
 

@@ -57,13 +57,13 @@ from quorate.node.crdt.operation import ElementOperation
 from quorate.node.crdt.removals import NEEDS_REPLICA, needs_replica
 from quorate.node.crdt.rules import rules_of
 from quorate.node.expiry.operation import ExpiryOperation, ExpiryReply
-from quorate.node.leases.completions import Receipts
-from quorate.node.leases.first_region import FirstRegionTurn, Takes
+from quorate.node.leases.completions import Completions
+from quorate.node.leases.first_region import FirstRegion, FirstRegionSession
 from quorate.node.leases.lease_table import takes_data
-from quorate.node.leases.move_locks import Claims, first_region_ms, needs_one_coordinator
+from quorate.node.leases.move_locks import MoveLocks, first_region_ms, needs_one_coordinator
 from quorate.node.leases.origin_nodes import OriginNodes
-from quorate.node.leases.quorum_lease import Leases
-from quorate.node.leases.requeue import PutBacks
+from quorate.node.leases.quorum_lease import Grantor
+from quorate.node.leases.requeue import Requeuer
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.pages.replica.incremental_writes import select
 from quorate.node.pages.replica.paged_puts import PagedPuts
@@ -215,14 +215,14 @@ class Router(NodeContext):
         peers.dispatch.register(
             BatchReplica(ports, read_only_mode, view, peers.dispatch, storage, bootstrap).handlers()
         )
-        self.turns = Leases(self)
-        self.first_turns: dict[bytes, FirstRegionTurn] = {}
+        self.turns = Grantor(self)
+        self.first_turns: dict[bytes, FirstRegionSession] = {}
         """The turns that this node holds in the first region, by key."""
-        self.receipts = Receipts(self)
-        self.claims = Claims(self)
-        self.takes = Takes(self)
+        self.completions = Completions(self)
+        self.claims = MoveLocks(self)
+        self.takes = FirstRegion(self)
         self.origin_nodes = OriginNodes(self)
-        self._put_backs = PutBacks(self)
+        self._requeuer = Requeuer(self)
         self.live_buckets = LiveBuckets(self)
         self.lone_writes = LoneWrites(self)
         self.on_second_round: Callable[[bytes, bytes, Context], None] | None = None
@@ -391,7 +391,7 @@ class Router(NodeContext):
         if in_turn and not (remaining_ms or elsewhere) and placement.replicas[0] != self.ports.number:
             elsewhere = self._is_for_another(request, placement)
         is_here = placement.coordinates and not elsewhere
-        is_here = is_here or (request.is_local and self._may_store(bucket, placement, partition))
+        is_here = is_here or (request.is_requeue and self._may_store(bucket, placement, partition))
         if is_here and not (self.read_only_mode.no_growth and self._is_fenced_for(request)):
             self.load.traffic.note_write(partition, name, key, size_bytes, bool(changes))
             self._coordinate_put(request, reply, bucket, placement, partition, w, timeout_ms, None, caught_up)
@@ -403,7 +403,7 @@ class Router(NodeContext):
         write whose claim it has granted."""
         if self.read_only_mode.reason:
             return True
-        if not self.read_only_mode.no_growth or request.delete or request.is_local or request.claim:
+        if not self.read_only_mode.no_growth or request.delete or request.is_requeue or request.lock_token:
             return False
         if request.changes:
             return any(map(adds_data, request.changes))
@@ -452,8 +452,8 @@ class Router(NodeContext):
         timeout_ms: int,
         remaining_ms: int,
     ) -> None:
-        if request.is_local and not (remaining_ms or bucket.serialised):
-            run(self._put_backs.put(storage_key(partition, request.bucket, request.key), request), reply)
+        if request.is_requeue and not (remaining_ms or bucket.serialised):
+            run(self._requeuer.put(storage_key(partition, request.bucket, request.key), request), reply)
             return
 
         def coordinate(request: PutRequest, left_ms: int, reply: PutReply) -> None:
@@ -500,7 +500,7 @@ class Router(NodeContext):
         key, changes = storage_key(partition, request.bucket, request.key), request.changes
         if changes and self.claims.intercepts(key, request, w, timeout_ms, reply):
             return
-        if changes and request.claim:
+        if changes and request.lock_token:
             reply = self.claims.holding(key, timeout_ms, reply)
         witnesses = None
         if changes or request.delete or request.ttl_ms > 0 or request.expiry_ms:

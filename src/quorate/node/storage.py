@@ -48,7 +48,7 @@ class NodeStorage(Storage):
         self.records.note_endings = self.note_endings
         self.new_versions = self.versions
         self.stamps = StampStore(engine, self.commits)
-        self.receipts = CompletionStore(ports, self.commits)
+        self.completions = CompletionStore(ports, self.commits)
         self.lone_spans = LoneSpans(ports, view, self)
         self.registers = RegisterStore(engine, self.commits, self.records, view, ports.options.sync_transactions)
         self.emptied = EmptiedNote(engine, view)

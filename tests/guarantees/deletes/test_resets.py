@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.base.hyperloglog import REGISTERS, estimate, registers_of
 from quorate.dynamo.versions.record import decode_record
-from quorate.node.crdt.hyperloglog import REGISTERS, estimate, registers_of
 from quorate.node.crdt.sketches import SHORT_LOG_BYTES, SKETCHES_MAX
 from quorate.node.crdt.sums import CONTEXT_SUMS_MAX
 from quorate.node.pages.mark_trees import MANY_TREES, trees_in

@@ -12,17 +12,17 @@ from quorate.base.limits import CLIENT_SWEEP_INTERVAL_MS, TAKE_IN_DOUBT_MS_MAX
 from quorate.base.ports import Clock
 from quorate.dynamo.quorum.messages import ForwardPut, ForwardReply
 from quorate.dynamo.quorum.requests import GetRequest
-from quorate.node.leases.messages import TakeNotice
+from quorate.node.leases.messages import TakePrepare
 from tests.unit.api.resp.outages import KEY, Outage
 from tests.unit.redis_cluster import AP, EU, US, Regions, TaggedCluster, hold_back, on_key, send
 from tests.unit.resp_session import Session, command
-from tests.unit.takes import TAKES, change_after_each_notice, taken_in
+from tests.unit.takes import TAKES, change_after_each_prepare, taken_in
 from tests.unit.transaction_cluster import TransactionCluster
 
 # --- A pop in an always-writable bucket gets no answer from its coordinator.
 
 
-@pytest.mark.parametrize("late", [ForwardPut, TakeNotice])
+@pytest.mark.parametrize("late", [ForwardPut, TakePrepare])
 def test_an_attempt_that_was_given_up_is_not_done_later(late: type) -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("SET @ job"))
@@ -65,7 +65,7 @@ def test_the_error_carries_all_members_of_a_long_pop() -> None:
 
 def test_a_value_that_changes_after_the_notice_is_returned_as_it_was_taken() -> None:
     cluster = TaggedCluster()
-    change_after_each_notice(cluster, 1, lambda message: isinstance(message, ForwardReply))
+    change_after_each_prepare(cluster, 1, lambda message: isinstance(message, ForwardReply))
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"1"
     assert cluster.call(cluster.first, on_key("GET @")) is None
 

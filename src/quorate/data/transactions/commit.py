@@ -23,7 +23,7 @@ from quorate.node.transactions.protocol import CommitResult
 async def commit(attempts: Attempts, workspace: Workspace, writes: list[PutRequest]) -> PutResult | CommitResult:
     """Commit the workspace's `writes`. If the result is not `done`, nothing was written."""
     if workspace.puts_back:
-        writes = [replace(write, is_local=True) for write in writes]
+        writes = [replace(write, is_requeue=True) for write in writes]
     try:
         result = await _write(attempts, writes, workspace.versions())
     except Failed as failed:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from quorate.base.hyperloglog import REGISTERS, estimate, registers_of
 from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Session
@@ -11,7 +12,6 @@ from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import elements
 from quorate.node.crdt.changes import RAISE, Change
 from quorate.node.crdt.elements import HYPERLOGLOG, greatest_bytes, value_of
-from quorate.node.crdt.hyperloglog import REGISTERS, estimate, registers_of
 from quorate.storage.element_types import Elements
 
 

@@ -92,7 +92,9 @@ class Popped(NamedTuple):
         if not is_register:
             # With an earlier time, the new versions could prolong an epoch of the key that has expired.
             time = found.context.time if found.found else max(found.context.time, session.now_ms() << LOGICAL_BITS)
-            request = replace(request, context=Context({}, time), expiry_ms=max(0, found.own_expiry_ms), is_local=True)
+            request = replace(
+                request, context=Context({}, time), expiry_ms=max(0, found.own_expiry_ms), is_requeue=True
+            )
         await session.put(request)
 
     async def _not_added_again(self, session: Session) -> list[tuple[float, bytes]]:

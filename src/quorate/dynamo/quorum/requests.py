@@ -105,10 +105,10 @@ class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     (`node.expiry.kept_expiry`)."""
     origin_node: OriginNode | None = None
     """It must learn what the request takes before that is stored."""
-    is_local: bool = False
+    is_requeue: bool = False
     """It puts back a pop's elements. In an always-writable bucket this node makes their versions, so that a failure of
     another node cannot lose them."""
-    claim: Count = 0
+    lock_token: Count = 0
     """The token of a claim (`node.leases.move_locks`). The coordinator refuses the `changes` if that claim has
     lapsed."""
 

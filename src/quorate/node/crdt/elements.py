@@ -23,9 +23,9 @@ from operator import attrgetter
 from struct import Struct
 from typing import Final
 
+from quorate.base.hyperloglog import REGISTERS
 from quorate.base.numbers import number_of, text_of, total
 from quorate.dynamo.versions.record_types import Sibling
-from quorate.node.crdt.hyperloglog import REGISTERS
 from quorate.storage.element_types import Element, Elements, ElementValue, StoredValue, Sum, SumWithReset
 
 LATEST: Final = b""

@@ -21,9 +21,9 @@ from operator import attrgetter
 from struct import Struct
 from typing import Final, NamedTuple
 
+from quorate.base.hyperloglog import REGISTERS
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.node.crdt.elements import HYPERLOGLOG, greatest_bytes, value_of
-from quorate.node.crdt.hyperloglog import REGISTERS
 from quorate.storage.element_types import Element
 
 SKETCHES_MAX: Final = 4

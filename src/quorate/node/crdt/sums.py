@@ -42,6 +42,7 @@ from typing import Final
 from xxhash import xxh3_64_intdigest
 
 from quorate.base.errors import CallerError
+from quorate.base.hyperloglog import REGISTERS
 from quorate.base.limits import ELEMENTS_BYTES_MAX
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import Actor, Context, Dot, Record
@@ -58,7 +59,6 @@ from quorate.node.crdt.elements import (
     expiry_elements,
     value_elements,
 )
-from quorate.node.crdt.hyperloglog import REGISTERS
 from quorate.node.crdt.shard_resets import rest_of
 from quorate.node.crdt.sketches import has_log, sketch_in
 from quorate.node.pages.layout import are_paged

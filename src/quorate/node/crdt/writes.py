@@ -11,6 +11,7 @@ from operator import attrgetter
 from typing import Final
 
 from quorate.base.errors import CallerError, WrongType
+from quorate.base.hyperloglog import REGISTERS
 from quorate.base.limits import BYTES_PAGED_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX, MEMBERS_PAGED_MAX
 from quorate.base.numbers import amount_of, number_of, refuse_overflow, text_of, total
 from quorate.base.ranges import COUNT_MAX
@@ -55,7 +56,6 @@ from quorate.node.crdt.changes import (
     place_in,
 )
 from quorate.node.crdt.events import NOTHING_KEPT, ElementEvent
-from quorate.node.crdt.hyperloglog import REGISTERS
 from quorate.node.crdt.merge import place_of
 from quorate.node.crdt.sums import is_shard, observed_resets_for, shard_of, without_reset_increments
 from quorate.node.expiry.kept_expiry import KeptExpiry, expiry_to_keep

@@ -9,10 +9,10 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from quorate.base.limits import RECEIPT_SPANS_MAX
+from quorate.base.limits import COMPLETION_RANGES_MAX
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, Witness
-from quorate.node.leases.takes import COMPLETIONS_KEPT_MS, Receipt
+from quorate.node.leases.takes import COMPLETIONS_KEPT_MS, CompletionRecord
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.documents import load_whole, opened, sealed
 
@@ -24,13 +24,13 @@ _COMPLETE_KEY: Final = b"receipts_complete"
 _SWEEP_MS: Final = 1_000
 _SWEPT_MAX: Final = 10_000
 
-_decode: Final = msgspec.msgpack.Decoder(tuple[bytes, list[Receipt]]).decode
+_decode: Final = msgspec.msgpack.Decoder(tuple[bytes, list[CompletionRecord]]).decode
 
 
 class _Row(NamedTuple):
     number: int
     key: bytes
-    receipts: Sequence[Receipt]
+    completions: Sequence[CompletionRecord]
     since_ms: float
     size: int
 
@@ -80,31 +80,31 @@ class CompletionStore:
             self._is_marked = False
             self.mark()
 
-    def add(self, key: bytes, receipts: Sequence[Receipt]) -> None:
+    def add(self, key: bytes, completions: Sequence[CompletionRecord]) -> None:
         """Written with the batch of this turn. `CommitQueue.wait` must follow."""
         self._last += 1
-        self._commits.put_meta(_row_key(self._last), sealed(msgspec.msgpack.encode((key, receipts))))
-        self._remember(key, receipts)
-        if self._size > RECEIPT_SPANS_MAX:
-            while self._size > RECEIPT_SPANS_MAX:
+        self._commits.put_meta(_row_key(self._last), sealed(msgspec.msgpack.encode((key, completions))))
+        self._remember(key, completions)
+        if self._size > COMPLETION_RANGES_MAX:
+            while self._size > COMPLETION_RANGES_MAX:
                 self.complete_since_ms = max(self.complete_since_ms, self._drop_oldest().since_ms)
             self._commits.put_meta(_COMPLETE_KEY, self._complete_document())
 
-    def about(self, key: bytes, names: Set[bytes], since_ms: float) -> list[Receipt]:
+    def about(self, key: bytes, names: Set[bytes], since_ms: float) -> list[CompletionRecord]:
         """Those that concern one of `names`, and those that may replace an earlier one."""
         found = []
         for row in reversed(self._by_key.get(key, ())):
             if row.since_ms < since_ms:
                 break
-            for receipt in row.receipts:
+            for receipt in row.completions:
                 spans = tuple([one for one in receipt.spans if one.name in names])
                 if spans or receipt.attempt or receipt.is_vague:
                     found.append(replace(receipt, spans=spans))
         return found
 
-    def _remember(self, key: bytes, receipts: Sequence[Receipt]) -> None:
-        size = 1 + sum([len(one.spans) for one in receipts])
-        row = _Row(self._last, key, receipts, self._ports.clock.monotonic_ms(), size)
+    def _remember(self, key: bytes, completions: Sequence[CompletionRecord]) -> None:
+        size = 1 + sum([len(one.spans) for one in completions])
+        row = _Row(self._last, key, completions, self._ports.clock.monotonic_ms(), size)
         self._rows.append(row)
         self._by_key.setdefault(key, deque()).append(row)
         self._size += size

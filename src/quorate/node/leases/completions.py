@@ -11,9 +11,9 @@ from quorate.dynamo.ring.buckets import majority
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait, answers_until
 from quorate.node.context import NodeContext
-from quorate.node.leases.messages import ReceiptsAsk, ReceiptsReply, ReceiptsWrite
+from quorate.node.leases.messages import CompletionsAsk, CompletionsReply, CompletionsWrite
 from quorate.node.leases.quorum_lease import are_majorities
-from quorate.node.leases.takes import Receipt
+from quorate.node.leases.takes import CompletionRecord
 
 Sides = Sequence[tuple[int, ...]]
 
@@ -27,27 +27,27 @@ class Forgotten(Exception):
     """Too many replicas may have lost receipts."""
 
 
-class Receipts:
+class Completions:
     """Of one node."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         dispatch = node.peers.dispatch
-        dispatch.register({ReceiptsWrite: self._on_request, ReceiptsAsk: self._on_request})
-        dispatch.register({ReceiptsReply: dispatch.on_reply})
+        dispatch.register({CompletionsWrite: self._on_request, CompletionsAsk: self._on_request})
+        dispatch.register({CompletionsReply: dispatch.on_reply})
 
-    async def leave(self, key: bytes, receipts: list[Receipt], sides: Sides, timeout_ms: int) -> bool:
+    async def leave(self, key: bytes, completions: list[CompletionRecord], sides: Sides, timeout_ms: int) -> bool:
         """True when a majority of each side has stored them."""
 
         def are_stored(answers: Answers) -> bool:
             return are_majorities(sides, [member for member, one in answers.items() if one.status == _OK])
 
-        write = partial(ReceiptsWrite, key=key, receipts=receipts)
+        write = partial(CompletionsWrite, key=key, completions=completions)
         return are_stored(await self._ask(sides, write, timeout_ms, are_stored))
 
     async def read(
         self, key: bytes, names: list[bytes], since_ms: float, sides: Sides, others: tuple[int, ...]
-    ) -> list[Receipt] | None:
+    ) -> list[CompletionRecord] | None:
         """All that a majority of a side may have got since then. None: too few have answered. Raises `Forgotten`.
 
         `others`: any of these members may have formed a further side.
@@ -66,10 +66,10 @@ class Receipts:
         asked = [*sides, others]
         way_ms = _ASK_MS + node.peers.patience_ms([member for side in asked for member in side])
         age_ms = int(node.ports.clock.monotonic_ms() - since_ms + way_ms)
-        question = partial(ReceiptsAsk, key=key, names=names, age_ms=age_ms)
+        question = partial(CompletionsAsk, key=key, names=names, age_ms=age_ms)
         answers = await self._ask(asked, question, _ASK_MS, is_complete)
         if is_complete(answers):
-            return [receipt for one in answers.values() for receipt in one.receipts]
+            return [receipt for one in answers.values() for receipt in one.completions]
         lost = [member for member, one in answers.items() if one.status == _NOT_READY]
         if may_hide_a_receipt(lambda member: member in lost or member not in node.view.names):
             raise Forgotten
@@ -86,21 +86,21 @@ class Receipts:
     def _on_request(self, member: int, message: PeerMessage, age_ms: float) -> None:
         self._answer(message, partial(self._node.peers.send, member))
 
-    def _answer(self, message: PeerMessage, reply: Callable[[ReceiptsReply], object]) -> None:
+    def _answer(self, message: PeerMessage, reply: Callable[[CompletionsReply], object]) -> None:
         node, storage = self._node, self._node.storage
-        assert isinstance(message, (ReceiptsWrite, ReceiptsAsk))
+        assert isinstance(message, (CompletionsWrite, CompletionsAsk))
         number = message.id
 
         def on_stored(argument: None, durable: bool) -> None:
-            reply(ReceiptsReply(number, _OK if durable else _FENCED))
+            reply(CompletionsReply(number, _OK if durable else _FENCED))
 
         if node.read_only_mode.reason or not node.view.serves:
-            reply(ReceiptsReply(number, _FENCED))
-        elif isinstance(message, ReceiptsWrite):
-            storage.receipts.add(message.key, message.receipts)
+            reply(CompletionsReply(number, _FENCED))
+        elif isinstance(message, CompletionsWrite):
+            storage.completions.add(message.key, message.completions)
             storage.commits.wait(False, on_stored, None)
         else:
             since_ms = node.ports.clock.monotonic_ms() - message.age_ms
-            knows = storage.receipts.complete_since_ms < since_ms
-            found = storage.receipts.about(message.key, set(message.names), since_ms)
-            reply(ReceiptsReply(number, _OK if knows else _NOT_READY, found))
+            knows = storage.completions.complete_since_ms < since_ms
+            found = storage.completions.about(message.key, set(message.names), since_ms)
+            reply(CompletionsReply(number, _OK if knows else _NOT_READY, found))

@@ -39,7 +39,7 @@ from quorate.node.leases.quorum_lease import (
     no_majority_to_take,
     turn_sides,
 )
-from quorate.node.leases.takes import Receipt
+from quorate.node.leases.takes import CompletionRecord
 from quorate.node.regions.messages import FarWrite
 from quorate.storage.commit_queue import no_waiter
 
@@ -64,7 +64,7 @@ def _distant_first_sides(placement: Placement) -> list[tuple[int, ...]]:
     return [side for side in placement.first_sides if side not in (placement.replicas, *placement.sides)]
 
 
-class FirstRegionTurn:
+class FirstRegionSession:
     """One turn on one key, with the read and the write that go with it."""
 
     def __init__(self, node: Router, key: bytes, hold_ms: int = HOLD_MS) -> None:
@@ -72,7 +72,7 @@ class FirstRegionTurn:
         self._key = key
         self._turn = QuorumLease(node, key, TAKE, hold_ms)
         self._ends_ms = 0.0
-        self.receipts: list[Receipt] = []
+        self.completions: list[CompletionRecord] = []
         """Of the writes in this turn. The first region gets them before it ends."""
         self.is_in_doubt = False
         """A write in this turn has left a take in doubt."""
@@ -133,9 +133,9 @@ class FirstRegionTurn:
 
     async def _leave(self) -> bool:
         """True when the first region has the receipts."""
-        placement, receipts = self._placement(), self._node.receipts
+        placement, completions = self._placement(), self._node.completions
         sides = placement.first_sides or turn_sides(placement)
-        return not self.receipts or await receipts.leave(self._key, self.receipts, sides, self._left_ms())
+        return not self.completions or await completions.leave(self._key, self.completions, sides, self._left_ms())
 
     async def _read(self, side: tuple[int, ...]) -> bytes | None:
         """This node's record, merged with those of a majority of `side`. None: too few have answered."""
@@ -204,7 +204,7 @@ class FirstRegionTurn:
         return max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms()))
 
 
-class Takes:
+class FirstRegion:
     """The pops, GETDELs and drains that this node coordinates. Those that wait for the same key share a turn."""
 
     def __init__(self, node: Router) -> None:
@@ -230,7 +230,7 @@ class Takes:
         try:
             while asking := [one for one in self._waiting[key] if not one.answered]:
                 self._waiting[key] = asking.copy()
-                turn, began_ms = FirstRegionTurn(self._node, key), clock.monotonic_ms()
+                turn, began_ms = FirstRegionSession(self._node, key), clock.monotonic_ms()
                 if failure := await turn.take(self._left_ms(asking)):
                     for one in asking:
                         needs_advice = failure.kind == "unavailable" and may_drain(one.request.changes)
@@ -243,7 +243,7 @@ class Takes:
             raise
         del self._waiting[key]
 
-    async def _use(self, key: bytes, turn: FirstRegionTurn, was_slow: bool) -> None:
+    async def _use(self, key: bytes, turn: FirstRegionSession, was_slow: bool) -> None:
         ports = self._node.ports
         closes_ms = ports.clock.monotonic_ms() + OPEN_MS
         written: list[WaitingRequest] = []

@@ -17,7 +17,7 @@ from quorate.node.leases.lease_table import is_of_move, takes_data
 from quorate.node.leases.origin_nodes import Notices
 from quorate.node.leases.quorum_lease import OVERTAKEN, QuorumLease, take_sides, turn_sides
 from quorate.node.leases.taken_versions import Takings, receipt_of
-from quorate.node.leases.takes import Receipt, Take
+from quorate.node.leases.takes import CompletionRecord, Take
 from quorate.node.pages.incremental_write import IncrementalWrite
 
 if TYPE_CHECKING:
@@ -73,12 +73,12 @@ class Handover:
         if self._first is not None:
             self._first.is_in_doubt |= is_in_doubt
         placement = node.view.placement_of(self._key)
-        sides, due = list(turn_sides(placement)), dict[WaitingRequest, Receipt]()
+        sides, due = list(turn_sides(placement)), dict[WaitingRequest, CompletionRecord]()
         for one in requests:
             here, first = self._needs(one)
             receipt = self._receipt(one) if here or first else None
             if receipt is not None and first and self._first is not None:
-                self._first.receipts.append(receipt)
+                self._first.completions.append(receipt)
             elif receipt is not None and first:
                 here, sides = True, take_sides(placement)
             if receipt is not None and here:
@@ -88,8 +88,8 @@ class Handover:
         else:
             done()
 
-    async def _leave(self, due: dict[WaitingRequest, Receipt], sides: Sides, timeout_ms: int) -> None:
-        if not await self._node.receipts.leave(self._key, list(due.values()), sides, timeout_ms):
+    async def _leave(self, due: dict[WaitingRequest, CompletionRecord], sides: Sides, timeout_ms: int) -> None:
+        if not await self._node.completions.leave(self._key, list(due.values()), sides, timeout_ms):
             for one in due:
                 one.outcome = OVERTAKEN
 
@@ -100,7 +100,7 @@ class Handover:
                 self._takes[one], is_vague = takings.next(one.request.changes, one.outcome)
                 self._vague += [one] * is_vague
 
-    def _receipt(self, one: WaitingRequest) -> Receipt | None:
+    def _receipt(self, one: WaitingRequest) -> CompletionRecord | None:
         receipt = receipt_of(self._takes[one], one in self._vague) if one in self._takes else None
         return None if receipt is None else replace(receipt, origin_node=one.request.origin_node)
 

@@ -20,7 +20,7 @@ from quorate.net.waits import Wait, pause
 from quorate.node.crdt.changes import EXCHANGE, LOCK_SOURCE, RELEASE, Change, Outcome
 from quorate.node.leases.completions import Forgotten, Sides
 from quorate.node.leases.quorum_lease import take_sides
-from quorate.node.leases.takes import Receipt, Take, is_known, removal_of, rivals_of, share_of
+from quorate.node.leases.takes import CompletionRecord, Take, is_known, removal_of, rivals_of, share_of
 from quorate.node.store import TAKEN_BY_ANOTHER
 
 if TYPE_CHECKING:
@@ -101,18 +101,18 @@ class Doubt:
         """None: this attempt has failed."""
         if self._is_abandoned() or (self._removal and not await self._remove()):
             return None
-        receipts, placement = self._node.receipts, self._node.view.placement_of(self._key)
+        completions, placement = self._node.completions, self._node.view.placement_of(self._key)
         sides = take_sides(placement)
         self._sides.update(dict.fromkeys(sides))
         names = [change.name for change in self._removal]
-        found = await receipts.read(self._key, names, self._since_ms, list(self._sides), self._possible_replicas())
+        found = await completions.read(self._key, names, self._since_ms, list(self._sides), self._possible_replicas())
         if found is None:
             return None
         rivals = rivals_of(self._taker, found)
         outcomes, spans = share_of(self._request.changes, self._outcomes, self._take, rivals)
         if spans and any(one.is_vague for one in rivals):
             raise _Undecidable
-        if not await receipts.leave(self._key, [Receipt(spans, self._taker, attempt)], sides, _RECEIPT_MS):
+        if not await completions.leave(self._key, [CompletionRecord(spans, self._taker, attempt)], sides, _RECEIPT_MS):
             return None
         return TAKEN_BY_ANOTHER if outcomes is None else PutResult(EMPTY_CONTEXT, 0, outcomes)
 

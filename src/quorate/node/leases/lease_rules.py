@@ -88,4 +88,4 @@ def _edits_string(first: Change) -> bool:
 def _needs_majority(request: PutRequest) -> bool:
     """True if it takes data, or puts back a member unless that is there: a stale record would still show it."""
     changes = request.changes
-    return takes_data(changes) or changes[0].action == LOCK_SOURCE or (request.is_local and needs_lease(changes))
+    return takes_data(changes) or changes[0].action == LOCK_SOURCE or (request.is_requeue and needs_lease(changes))

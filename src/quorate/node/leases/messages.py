@@ -9,7 +9,7 @@ from msgspec import Meta
 from quorate.base.limits import (
     CHANGES_MAX,
     CHANGES_WAITING_MAX,
-    RECEIPT_SPANS_MAX,
+    COMPLETION_RANGES_MAX,
 )
 from quorate.base.ranges import (
     Count,
@@ -20,7 +20,7 @@ from quorate.base.ranges import (
 from quorate.dynamo.quorum.requests import OriginNode
 from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
 from quorate.node.crdt.changes import Outcomes
-from quorate.node.leases.takes import Receipt, Take
+from quorate.node.leases.takes import CompletionRecord, Take
 from quorate.storage.element_types import ElementName
 
 
@@ -60,13 +60,13 @@ class LeaseReply(PeerReply, frozen=True, tag=222):
     """An earlier turn may have left a take in doubt (`node.leases.takes`)."""
 
 
-class TakeNoticeReply(PeerMessage, frozen=True, tag=229):
+class TakePrepareReply(PeerMessage, frozen=True, tag=229):
     id: Count
     noted: Annotated[list[OriginNode], Meta(max_length=CHANGES_WAITING_MAX)]
     """The other requests have ended, and must take nothing."""
 
 
-class TakeNotice(PeerMessage, frozen=True, tag=228):
+class TakePrepare(PeerMessage, frozen=True, tag=228):
     """What the receiver's requests are about to take."""
 
     id: Count
@@ -76,19 +76,19 @@ class TakeNotice(PeerMessage, frozen=True, tag=228):
     sides: Annotated[list[ReplicaNumbers], Meta(max_length=8)] = []
     """The replicas that grant the sender its turns."""
 
-    replies = (TakeNoticeReply,)
+    replies = (TakePrepareReply,)
 
 
-Receipts = Annotated[list[Receipt], Meta(max_length=RECEIPT_SPANS_MAX)]
+Completions = Annotated[list[CompletionRecord], Meta(max_length=COMPLETION_RANGES_MAX)]
 
 
-class ReceiptsReply(PeerReply, frozen=True, tag=232):
+class CompletionsReply(PeerReply, frozen=True, tag=232):
     """`NOT_READY`: some receipts may be missing."""
 
-    receipts: Receipts = []
+    completions: Completions = []
 
 
-class ReceiptsAsk(PeerMessage, frozen=True, tag=231):
+class CompletionsAsk(PeerMessage, frozen=True, tag=231):
     """Ask for the receipts about these names that have arrived in the last `age_ms`."""
 
     id: Count
@@ -96,16 +96,16 @@ class ReceiptsAsk(PeerMessage, frozen=True, tag=231):
     names: Annotated[list[ElementName], Meta(max_length=CHANGES_MAX)]
     age_ms: Count
 
-    replies = (ReceiptsReply,)
+    replies = (CompletionsReply,)
     checks_key = True
 
 
-class ReceiptsWrite(PeerMessage, frozen=True, tag=230):
+class CompletionsWrite(PeerMessage, frozen=True, tag=230):
     """Keep these receipts (`node.leases.takes`)."""
 
     id: Count
     key: StorageKey
-    receipts: Receipts
+    completions: Completions
 
-    replies = (ReceiptsReply,)
+    replies = (CompletionsReply,)
     checks_key = True

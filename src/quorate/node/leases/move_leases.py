@@ -8,7 +8,7 @@ from functools import partial
 from quorate.base.failure import Failure
 from quorate.net.waits import Wait
 from quorate.node.context import NodeContext
-from quorate.node.leases.first_region import FirstRegionTurn, taken
+from quorate.node.leases.first_region import FirstRegionSession, taken
 from quorate.node.leases.lease_table import MOVE
 from quorate.node.leases.quorum_lease import QuorumLease, no_majority_to_take
 
@@ -21,7 +21,7 @@ class MoveTurns:
         self._key = key
         self._hold_ms = hold_ms
         self.own = QuorumLease(node, key, MOVE, hold_ms)
-        self._first: FirstRegionTurn | None = None
+        self._first: FirstRegionSession | None = None
         self._is_released = False
 
     async def take(self, is_source: bool, left_ms: Callable[[], int]) -> Failure | None:
@@ -29,7 +29,7 @@ class MoveTurns:
         node, own = self._node, self.own
         own.is_target = not is_source
         if is_source and node.view.placement_of(self._key).first_sides:
-            self._first = FirstRegionTurn(node, self._key, self._hold_ms)
+            self._first = FirstRegionSession(node, self._key, self._hold_ms)
             refusal = await self._first.take(left_ms())
             if refusal is not None or self._is_released:
                 self._first.release()

@@ -92,7 +92,7 @@ def needs_one_coordinator(request: PutRequest) -> bool:
         return False
     is_pop = changes[0].action == REMOVE and changes[0].value == b""
     is_guard = changes[0].action == REMOVE and changes[0].conditions == IF_ABSENT
-    return is_pop or is_guard or request.claim != 0 or keeps_expiry(changes) or is_lock_request(request)
+    return is_pop or is_guard or request.lock_token != 0 or keeps_expiry(changes) or is_lock_request(request)
 
 
 def first_region_ms(node: NodeContext, request: PutRequest, placement: Placement) -> int:
@@ -121,7 +121,7 @@ class _Claim:
         self.holds_ms = HOLD_MS
 
 
-class Claims:
+class MoveLocks:
     """The claims of the keys that this node coordinates."""
 
     def __init__(self, node: NodeContext) -> None:
@@ -179,8 +179,8 @@ class Claims:
 
     def needs_receipts(self, key: bytes) -> bool:
         """For the removal of a move. Without its claim, this node cannot tell."""
-        claim = self._claims.get(key)
-        return claim is None or not claim.turns.own.is_held or claim.turns.own.needs_receipts
+        lock_token = self._claims.get(key)
+        return lock_token is None or not lock_token.turns.own.is_held or lock_token.turns.own.needs_receipts
 
     def awaits_release(self) -> bool:
         newest = next(reversed(self._claims.values()), None)
@@ -188,19 +188,19 @@ class Claims:
 
     def intercepts(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> bool:
         """True if `request`, which has changes, is answered here."""
-        change, claim = request.changes[0], self._claims.get(key)
-        is_held = claim is not None and is_lock_request(request) and claim.token == change.value
+        change, lock_token = request.changes[0], self._claims.get(key)
+        is_held = lock_token is not None and is_lock_request(request) and lock_token.token == change.value
         if change.action == RELEASE:
             if is_held:
                 run(self._claims.pop(key).turns.end(timeout_ms), lambda lasted: reply(_YES if lasted else _NO))
             else:
                 reply(_NO)
             return True
-        if request.claim and (claim is None or claim.token != request.claim):
+        if request.lock_token and (lock_token is None or lock_token.token != request.lock_token):
             reply(_LAPSED)
             return True
-        if claim is not None and not is_held and _conflicts(request, claim):
-            if self._node.ports.clock.monotonic_ms() < claim.since_ms + claim.holds_ms:
+        if lock_token is not None and not is_held and _conflicts(request, lock_token):
+            if self._node.ports.clock.monotonic_ms() < lock_token.since_ms + lock_token.holds_ms:
                 reply(_WAIT)
                 return True
             self._drop(key)
@@ -211,13 +211,13 @@ class Claims:
 
     def holding(self, key: bytes, timeout_ms: int, reply: PutReply) -> PutReply:
         """The `reply` for a write that names the key's claim. Other claims wait for it, and then for the release."""
-        claim, clock = self._claims[key], self._node.ports.clock
+        lock_token, clock = self._claims[key], self._node.ports.clock
 
         def on_result(result: PutResult | Failure) -> None:
-            claim.holds_ms = int(clock.monotonic_ms() - claim.since_ms) + HOLD_MS
+            lock_token.holds_ms = int(clock.monotonic_ms() - lock_token.since_ms) + HOLD_MS
             reply(result)
 
-        claim.holds_ms = int(clock.monotonic_ms() - claim.since_ms) + timeout_ms
+        lock_token.holds_ms = int(clock.monotonic_ms() - lock_token.since_ms) + timeout_ms
         return on_result
 
     def _grant(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> None:
@@ -235,37 +235,37 @@ class Claims:
         self._drop(key)  # An earlier attempt of the same move.
         far_ms = int(node.peers.patience_ms(node.view.placement_of(key).all_replicas))  # For `moved_copies`.
         turns = MoveTurns(node, key, TURN_MS + far_ms)
-        claim = _Claim(change.value, change.action == LOCK_SOURCE, now_ms, turns)
-        self._claims[key] = claim
+        lock_token = _Claim(change.value, change.action == LOCK_SOURCE, now_ms, turns)
+        self._claims[key] = lock_token
         behind = PutRequest(request.bucket, request.key, changes=(change,))
 
         def left_ms() -> int:
             return max(1, int(now_ms + timeout_ms - node.ports.clock.monotonic_ms()))
 
         def on_turns(refusal: Failure | None) -> None:
-            if self._claims.get(key) is not claim:
+            if self._claims.get(key) is not lock_token:
                 reply(_BUSY)
             elif refusal is not None:
                 self._drop(key)
                 reply(refusal)
-            elif result := self._granted(key, claim):
+            elif result := self._granted(key, lock_token):
                 reply(result)
             else:
                 node.queues.do(key, behind, w, left_ms(), reply)
 
         if not node.view.bucket_of(key).serialised:
-            claim.holds_ms += first_region_ms(node, request, node.view.placement_of(key))
-            run(claim.turns.take(claim.is_source, left_ms), on_turns)
+            lock_token.holds_ms += first_region_ms(node, request, node.view.placement_of(key))
+            run(lock_token.turns.take(lock_token.is_source, left_ms), on_turns)
         else:
             on_turns(None)
 
-    def _granted(self, key: bytes, claim: _Claim) -> PutResult | None:
+    def _granted(self, key: bytes, lock_token: _Claim) -> PutResult | None:
         """The reply to a claim. None: it has to read the replicas, or wait for a write that may take the value."""
-        if claim.is_source and key in self._node.queues.waiting:
+        if lock_token.is_source and key in self._node.queues.waiting:
             return None
-        if not (claim.is_source and claim.turns.own.is_held):
+        if not (lock_token.is_source and lock_token.turns.own.is_held):
             return _YES
-        agreed = claim.turns.own.agreed_digest(1)
+        agreed = lock_token.turns.own.agreed_digest(1)
         try:
             record, _, digest = self._node.storage.records.previous(key)
         except StorageError:
@@ -297,8 +297,8 @@ class Claims:
         return None
 
 
-def _conflicts(request: PutRequest, claim: _Claim) -> bool:
-    return is_lock_request(request) or (claim.is_source and may_wait(request) and not _is_repeat(request))
+def _conflicts(request: PutRequest, lock_token: _Claim) -> bool:
+    return is_lock_request(request) or (lock_token.is_source and may_wait(request) and not _is_repeat(request))
 
 
 def _is_repeat(request: PutRequest) -> bool:

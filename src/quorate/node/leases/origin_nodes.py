@@ -30,7 +30,7 @@ from quorate.node.crdt.elements import score_in
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.leases.in_doubt import Doubt, HasLeft, Notice
 from quorate.node.leases.lease_table import takes_data
-from quorate.node.leases.messages import TakeNotice, TakeNoticeReply
+from quorate.node.leases.messages import TakePrepare, TakePrepareReply
 from quorate.node.leases.quorum_lease import take_sides
 from quorate.node.leases.takes import Take
 from quorate.node.store import KEEPS_CHANGING
@@ -109,7 +109,7 @@ class OriginNodes:
         self._clients: dict[OriginNode, HasLeft] = {}
         """Those that wait for a reply, by ticket."""
         dispatch = node.peers.dispatch
-        dispatch.register({TakeNotice: self._on_notice, TakeNoticeReply: dispatch.on_reply})
+        dispatch.register({TakePrepare: self._on_notice, TakePrepareReply: dispatch.on_reply})
 
     def attend(self, request: PutRequest, reply: PutReply, has_left: HasLeft) -> tuple[PutRequest, PutReply]:
         """See `Transactions.attend`.
@@ -171,7 +171,7 @@ class OriginNodes:
         attempt.notice = Notice(*noticed, sides)
         return True
 
-    def _on_notice(self, member: int, message: TakeNotice, age_ms: float) -> None:
+    def _on_notice(self, member: int, message: TakePrepare, age_ms: float) -> None:
         if any(origin_node.member != self._node.ports.number for origin_node, _ in message.takes):
             raise PeerError("a peer sent the notice of another node's pop")
         sides = [tuple(side) for side in message.sides]
@@ -179,7 +179,7 @@ class OriginNodes:
         noted = [
             origin_node for (origin_node, outcomes), take in takes if self.note(origin_node, (outcomes, take), sides)
         ]
-        self._node.peers.send(member, TakeNoticeReply(message.id, noted))
+        self._node.peers.send(member, TakePrepareReply(message.id, noted))
 
 
 class Notices:
@@ -244,12 +244,12 @@ class Notices:
         gather = GatherOperation(peers, timeout_ms + way_ms, on_answers)
         gather.send(self._messages(gather.id))
 
-    def _messages(self, number: int) -> dict[int, TakeNotice]:
-        notices: dict[int, TakeNotice] = {}
+    def _messages(self, number: int) -> dict[int, TakePrepare]:
+        notices: dict[int, TakePrepare] = {}
         for origin_node, (_, (outcomes, take)) in self._due.items():
             if origin_node.member != self._node.ports.number:
                 sides = [] if take is None else list(map(list, self._sides()))
-                notice = notices.setdefault(origin_node.member, TakeNotice(number, [], [], sides))
+                notice = notices.setdefault(origin_node.member, TakePrepare(number, [], [], sides))
                 notice.takes.append((origin_node, outcomes))
                 notice.versions.extend([] if take is None else [take])
         return notices

@@ -81,7 +81,7 @@ def take_sides(placement: Placement) -> list[tuple[int, ...]]:
     return [*turn_sides(placement), *placement.first_sides]
 
 
-class Leases:
+class Grantor:
     """This node as a replica."""
 
     def __init__(self, node: Router) -> None:

@@ -32,7 +32,7 @@ _RETRY_MS: Final = 200
 _NOT_STORED: Final = Failure("unknown", "no majority of the key's replicas has confirmed the write")
 
 
-class PutBacks:
+class Requeuer:
     """Of one node."""
 
     def __init__(self, node: NodeContext) -> None:

@@ -15,7 +15,7 @@ from quorate.node.crdt.elements import COUNTER, SET, SORTED_SET, amount_in, elem
 from quorate.node.crdt.events import ElementEvent
 from quorate.node.crdt.shard_resets import as_resettable, rest_of
 from quorate.node.crdt.sums import observed_resets_for, shard_of, without_reset_increments
-from quorate.node.leases.takes import Receipt, Span, Take
+from quorate.node.leases.takes import CompletionRecord, Take, VersionRange
 from quorate.node.versions.algebra import name_of_put, with_shown
 from quorate.storage.element_types import Element
 
@@ -35,7 +35,9 @@ def shows_increments(event: ElementEvent) -> bool:
     return all(number_of(one.value) is not None for one in event.found.siblings[-1:])
 
 
-def versions_removed(event: ElementEvent, changes: Sequence[Change], outcomes: Sequence[Outcome]) -> Iterator[Span]:
+def versions_removed(
+    event: ElementEvent, changes: Sequence[Change], outcomes: Sequence[Outcome]
+) -> Iterator[VersionRange]:
     """Of the members that these changes remove."""
     for change, outcome in zip(changes, outcomes, strict=True):
         if change.action == REMOVE and outcome:
@@ -47,7 +49,7 @@ def versions_removed(event: ElementEvent, changes: Sequence[Change], outcomes: S
 class Takings:
     """What the requests of one event on `record` take. Create it before they are applied."""
 
-    def __init__(self, event: ElementEvent, record: Record | None, precomputed: Sequence[Span] | None) -> None:
+    def __init__(self, event: ElementEvent, record: Record | None, precomputed: Sequence[VersionRange] | None) -> None:
         """`precomputed`: the spans of a long write that was worked out in steps."""
         self._event = event
         self._clock = {} if record is None else record.clock
@@ -59,7 +61,7 @@ class Takings:
         self._is_cleared = False
 
     def next(self, changes: tuple[Change, ...], outcomes: Sequence[Outcome]) -> tuple[Take, bool]:
-        """Call it for each request that was not refused, in order. Also returns `Receipt.is_vague`."""
+        """Call it for each request that was not refused, in order. Also returns `CompletionRecord.is_vague`."""
         first, was_cleared = changes[0], self._is_cleared
         self._is_cleared |= first.action in (CLEAR, EXCHANGE, PATCH)
         if not hands_out(changes):
@@ -78,7 +80,7 @@ class Takings:
             self._gone.update([one.name for one in spans])
         return Take(spans), False
 
-    def _shown(self) -> tuple[Span, ...]:
+    def _shown(self) -> tuple[VersionRange, ...]:
         """Text hides increments."""
         latest = self._strings[-1:]
         is_text = bool(latest) and number_of(latest[0].value) is None
@@ -86,40 +88,42 @@ class Takings:
 
     def _moved_string(self, read: Context) -> tuple[Take, bool]:
         """The read of a counter names neither its string nor where its runs began, so the record has to."""
-        spans = [Span(COUNTER, name, 0, 1) for name in read.ended]
+        spans = [VersionRange(COUNTER, name, 0, 1) for name in read.ended]
         spans += [_span_of_string(one) for one in self._strings if seen.includes(read, one)]
         is_unchanged = read.clock == self._clock
         return Take((*spans, *(self._runs if is_unchanged else ()))), bool(read.marks) and not is_unchanged
 
 
-def receipt_of(take: Take, is_vague: bool) -> Receipt | None:
+def receipt_of(take: Take, is_vague: bool) -> CompletionRecord | None:
     spans = tuple([one for one in take.spans if one.is_handed_out])
-    return Receipt(spans, is_vague=is_vague) if spans or is_vague else None
+    return CompletionRecord(spans, is_vague=is_vague) if spans or is_vague else None
 
 
-def _span_of_string(string: Sibling) -> Span:
-    return Span(COUNTER, name_of_put(string), 0, 1, 0, amount_of(number_of(string.value) or 0))
+def _span_of_string(string: Sibling) -> VersionRange:
+    return VersionRange(COUNTER, name_of_put(string), 0, 1, 0, amount_of(number_of(string.value) or 0))
 
 
-def _spans_of(event: ElementEvent, elements: Iterable[Element]) -> Iterator[Span]:
+def _spans_of(event: ElementEvent, elements: Iterable[Element]) -> Iterator[VersionRange]:
     for element in elements:
         if amount_in(element.value) is None or (run := as_resettable(element.value)) is None:
-            yield Span(element.name, element.actor, element.counter - 1, element.counter)
+            yield VersionRange(element.name, element.actor, element.counter - 1, element.counter)
             continue
         begin, before = max(0, run.run - 1, run.reset), rest_of(run.total, run.amount)
         mark = event.marks.get(shard_of(element))
         if mark is not None and mark.counter > begin:
             begin, before = mark.counter, mark.amount
         if begin < element.counter:
-            yield Span(element.name, element.actor, begin, element.counter, before, run.total, (run.run, element.time))
+            yield VersionRange(
+                element.name, element.actor, begin, element.counter, before, run.total, (run.run, element.time)
+            )
 
 
-def _moved_member(event: ElementEvent, name: bytes, read: Context) -> Iterator[Span]:
+def _moved_member(event: ElementEvent, name: bytes, read: Context) -> Iterator[VersionRange]:
     """The move has copied what it has `read`, even if that is gone by now."""
     yield from _spans_of(
         event, [one for one in elements_of(event.found.elements, name) if covers(read.clock, *one.dot)]
     )
     for actor, counter in read.clock.items():
-        yield Span(name, actor, counter - 1, counter)
+        yield VersionRange(name, actor, counter - 1, counter)
     for mark in read.marks:
-        yield Span(name, mark.actor, max(0, mark.run - 1), mark.counter, run=(mark.run, mark.time))
+        yield VersionRange(name, mark.actor, max(0, mark.run - 1), mark.counter, run=(mark.run, mark.time))

@@ -40,7 +40,7 @@ COMPLETIONS_KEPT_MS: Final = TAKE_IN_DOUBT_MS_MAX + 60_000
 SPANS_MAX: Final = 4 * CHANGES_MAX
 
 
-class Span(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class VersionRange(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A version of a member or string, or some increments of one run (`node.crdt.sums`)."""
 
     name: ElementName
@@ -58,7 +58,7 @@ class Span(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """False: it is only removed, because it was hidden or an earlier request of the same write has had it."""
 
 
-Spans = Annotated[tuple[Span, ...], Meta(max_length=SPANS_MAX)]
+Spans = Annotated[tuple[VersionRange, ...], Meta(max_length=SPANS_MAX)]
 
 
 class Take(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -69,7 +69,7 @@ class Take(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """For GETDEL: the versions to remove (`node.crdt.seen`)."""
 
 
-class Receipt(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class CompletionRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     spans: Spans
     origin_node: OriginNode | None = None
     attempt: Count = 0
@@ -99,11 +99,11 @@ def is_known(take: Take, clock: VersionVector) -> bool:
     return all(covers(clock, one.source, one.end) for one in take.spans)
 
 
-def rivals_of(origin_node: OriginNode, receipts: Iterable[Receipt]) -> list[Receipt]:
+def rivals_of(origin_node: OriginNode, completions: Iterable[CompletionRecord]) -> list[CompletionRecord]:
     """The receipts of others that count."""
-    latest: dict[OriginNode, Receipt] = {}
+    latest: dict[OriginNode, CompletionRecord] = {}
     others = []
-    for receipt in receipts:
+    for receipt in completions:
         if receipt.origin_node is None:
             others.append(receipt)
         elif receipt.origin_node != origin_node and receipt.attempt >= latest.get(receipt.origin_node, receipt).attempt:
@@ -112,8 +112,8 @@ def rivals_of(origin_node: OriginNode, receipts: Iterable[Receipt]) -> list[Rece
 
 
 def share_of(
-    changes: Sequence[Change], outcomes: Sequence[Outcome], take: Take, rivals: Iterable[Receipt]
-) -> tuple[tuple[Outcome, ...] | None, tuple[Span, ...]]:
+    changes: Sequence[Change], outcomes: Sequence[Outcome], take: Take, rivals: Iterable[CompletionRecord]
+) -> tuple[tuple[Outcome, ...] | None, tuple[VersionRange, ...]]:
     """The outcomes without what `rivals` have got, and the spans that remain. None: nothing remains."""
     own = _by_name([one for one in take.spans if one.is_handed_out])
     theirs = _by_name([one for receipt in rivals for one in receipt.spans if one.name in own])
@@ -133,13 +133,13 @@ def share_of(
     return share if any(share) else None, tuple([one for name in own if name not in lost for one in own[name]])
 
 
-def _without(spans: list[Span], cuts: list[Span]) -> list[Span]:
+def _without(spans: list[VersionRange], cuts: list[VersionRange]) -> list[VersionRange]:
     for cut in cuts:
         spans = [part for one in spans for part in _cut(one, cut)]
     return spans
 
 
-def _cut(span: Span, cut: Span) -> list[Span]:
+def _cut(span: VersionRange, cut: VersionRange) -> list[VersionRange]:
     is_alike = span.source == cut.source and (span.run is None) == (cut.run is None)
     if not is_alike or cut.end <= span.begin or span.end <= cut.begin:
         return [span]
@@ -147,12 +147,12 @@ def _cut(span: Span, cut: Span) -> list[Span]:
     return [one for one in parts if one.begin < one.end]
 
 
-def _amount(span: Span) -> int | float:
+def _amount(span: VersionRange) -> int | float:
     return amount_of(total([span.after, -span.before]))
 
 
-def _by_name(spans: Iterable[Span]) -> dict[bytes, list[Span]]:
-    found: dict[bytes, list[Span]] = {}
+def _by_name(spans: Iterable[VersionRange]) -> dict[bytes, list[VersionRange]]:
+    found: dict[bytes, list[VersionRange]] = {}
     for span in spans:
         found.setdefault(span.name, []).append(span)
     return found

@@ -10,7 +10,7 @@ from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Record
 from quorate.node.crdt.changes import Change, Outcome
 
 if TYPE_CHECKING:
-    from quorate.node.leases.takes import Span
+    from quorate.node.leases.takes import VersionRange
     from quorate.node.versions.write_rules import Rules
 
 
@@ -31,7 +31,7 @@ class IncrementalWrite:
         """None: the rehearsal is not finished, or the write cannot be divided."""
         self.result: Record | None = None
         """None: nothing has changed."""
-        self.spans: list[Span] = []
+        self.spans: list[VersionRange] = []
         """Of the members that it removes from an always-writable bucket."""
 
     def builds_on(self, record: Record | None) -> bool:

@@ -329,7 +329,7 @@ class Incarnations:
         self._last.age_ms = -1
         self._rings.forget()
         try:
-            self._storage.receipts.distrust()
+            self._storage.completions.distrust()
             if self._ports.options.anti_entropy_interval_ms > 0:
                 self._bootstrap.begin()
         except StorageError as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardPut
-from quorate.node.leases.messages import TakeNoticeReply
+from quorate.node.leases.messages import TakePrepareReply
 from tests.unit.redis_cluster import TaggedCluster, flat, hold_back, on_key, send
 from tests.unit.resp_session import Session
 from tests.unit.takes import TAKES, faults_of, left_in_doubt
@@ -55,7 +55,7 @@ def test_a_getdel_that_has_lost_its_value_to_another_does_not_take_the_next() ->
 def test_a_getdel_in_doubt_is_not_completed_for_a_client_that_has_left() -> None:
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
-    hold_back(cluster, cluster.fallback, TakeNoticeReply)
+    hold_back(cluster, cluster.fallback, TakePrepareReply)
     client = send(cluster, cluster.fallback, on_key("GETDEL @"))
     cluster.world.run(20)
     cluster.part(cluster.fallback)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.base.hyperloglog import registers_of
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Record
 from quorate.node.crdt.changes import ASSIGN, RAISE, Change
 from quorate.node.crdt.elements import HYPERLOGLOG, SET
-from quorate.node.crdt.hyperloglog import registers_of
 from quorate.node.crdt.missed_writes import FirstEvent, replies_of
 from quorate.node.crdt.writes import ElementWrite
 from quorate.node.versions.algebra import sync

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.requests import OriginNode
-from quorate.node.leases.takes import Receipt, Span
+from quorate.node.leases.takes import CompletionRecord, VersionRange
 from quorate.storage.documents import opened
 from tests.unit.small_cluster import SmallCluster
 
 KEY = b"\x00\x01\x01bk"
 RECEIPTS = [
-    Receipt((Span(b"sjob", 7, 2, 3),), OriginNode(2, 9, 1), 4),
-    Receipt((Span(b"sjob", 8, 0, 5, 1, 2.5, (1, 6), False),), is_vague=True),
+    CompletionRecord((VersionRange(b"sjob", 7, 2, 3),), OriginNode(2, 9, 1), 4),
+    CompletionRecord((VersionRange(b"sjob", 8, 0, 5, 1, 2.5, (1, 6), False),), is_vague=True),
 ]
 ROW = Space.META, b"receipts \x00\x00\x00\x00\x00\x00\x00\x01"
 STORED = bytes.fromhex(
@@ -31,7 +31,7 @@ def restarted_with(stored: bytes) -> SmallCluster:
 
 def test_receipts_are_stored_in_their_released_form() -> None:
     cluster = SmallCluster()
-    cluster.nodes[1].storage.receipts.add(KEY, RECEIPTS)
+    cluster.nodes[1].storage.completions.add(KEY, RECEIPTS)
     cluster.nodes[1].storage.commits.flush()
     assert cluster.engines[1].data[ROW] == STORED
     assert int(opened(cluster.engines[1].data[Space.META, b"receipts_complete"])) <= cluster.ports[1].wall_ms()
@@ -39,11 +39,11 @@ def test_receipts_are_stored_in_their_released_form() -> None:
 
 def test_stored_receipts_are_read() -> None:
     cluster = restarted_with(STORED)
-    store = cluster.nodes[1].storage.receipts
+    store = cluster.nodes[1].storage.completions
     assert store.about(KEY, {b"sjob"}, 0) == RECEIPTS and store.complete_since_ms < cluster.world.now_ms - 5_000
 
 
 def test_a_damaged_row_makes_the_receipts_incomplete() -> None:
     cluster = restarted_with(STORED[:-1] + b"\x00")
-    store = cluster.nodes[1].storage.receipts
+    store = cluster.nodes[1].storage.completions
     assert store.about(KEY, {b"sjob"}, 0) == [] and store.complete_since_ms > cluster.world.now_ms - 5_000

@@ -17,7 +17,7 @@ from quorate.node.crdt.changes import REMOVE_SEEN
 from quorate.node.crdt.messages import PartialWrite
 from quorate.node.expiry.key_epochs import holds_values
 from quorate.node.leases import completion_store
-from quorate.node.leases.messages import LeaseReply, ReceiptsWrite, TakeNoticeReply
+from quorate.node.leases.messages import CompletionsWrite, LeaseReply, TakePrepareReply
 from quorate.node.leases.takes import COMPLETIONS_KEPT_MS
 from quorate.node.regions.messages import FarWrite
 from quorate_testing.sim.mutants.registry import planted
@@ -38,7 +38,7 @@ from tests.unit.redis_cluster import (
 )
 from tests.unit.takes import (
     TAKES,
-    change_after_each_notice,
+    change_after_each_prepare,
     faults_of,
     left_in_doubt,
     taken_in,
@@ -144,7 +144,7 @@ def test_a_long_pop_gets_the_members_that_another_has_left() -> None:
 
 def test_a_value_that_keeps_changing_is_taken_as_it_was_noticed() -> None:
     cluster = TaggedCluster()
-    notices = change_after_each_notice(cluster, 100, lambda message: False)
+    notices = change_after_each_prepare(cluster, 100, lambda message: False)
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"%d" % (len(notices) - 1)
     assert cluster.call(cluster.first, on_key("GET @")) == b"%d" % len(notices)
 
@@ -210,7 +210,7 @@ def test_without_a_majority_the_wait_ends_and_the_error_has_the_data() -> None:
 
 @pytest.mark.sources
 def test_replicas_that_have_dropped_receipts_do_not_let_data_repeat(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(completion_store, "RECEIPT_SPANS_MAX", 4)
+    monkeypatch.setattr(completion_store, "COMPLETION_RANGES_MAX", 4)
     cluster = TaggedCluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "GETDEL @")
@@ -226,7 +226,7 @@ def test_receipts_are_left_only_for_a_while_after_a_doubt() -> None:
     def leaves_receipts() -> bool:
         cluster.sent.clear()
         cluster.call(cluster.second, on_key("SADD @ a b; SPOP @; SREM @ a b; SET @ v; APPEND @ w; RENAME @ @to"))
-        return any(isinstance(message, ReceiptsWrite) for _, _, message in cluster.sent)
+        return any(isinstance(message, CompletionsWrite) for _, _, message in cluster.sent)
 
     def stored() -> int:
         return sum(len(list(one.scan(Space.META, b"receipts ", b"receipts!"))) for one in cluster.engines.values())
@@ -261,9 +261,9 @@ def test_data_that_only_its_coordinator_had_does_not_come_back_with_it(creation,
         cluster.cut(cluster.fallback, node)
 
     def is_dropped(sender: int, target: int, message: Any) -> bool:
-        if isinstance(message, TakeNoticeReply):
+        if isinstance(message, TakePrepareReply):
             cluster.world.at(0, lambda: (end(), cluster.kill(cluster.first), cluster.heal()))
-        return isinstance(message, TakeNoticeReply) or (isinstance(message, Write) and not message.id)  # A repair.
+        return isinstance(message, TakePrepareReply) or (isinstance(message, Write) and not message.id)  # A repair.
 
     end = drop(cluster, is_dropped)
     assert flat(reply_of(cluster, send(cluster, cluster.fallback, on_key(take)))) == wanted
@@ -308,9 +308,9 @@ def test_a_write_that_goes_on_without_a_silent_taker_leaves_receipts(rival: str,
     let_go()
 
     def is_dropped(sender: int, target: int, message: Any) -> bool:
-        if isinstance(message, TakeNoticeReply):
+        if isinstance(message, TakePrepareReply):
             cluster.cut(sender, target)
-        return isinstance(message, TakeNoticeReply)
+        return isinstance(message, TakePrepareReply)
 
     drop(cluster, is_dropped)
     assert [reply_of(cluster, client) for client in clients] == [None, wanted] and cluster.counter("takes_in_doubt")
@@ -349,12 +349,12 @@ def test_a_getdel_beside_a_late_removal_does_not_take_credit_for_its_value() -> 
     late = []
 
     def is_dropped(sender: int, target: int, message: Any) -> bool:
-        if isinstance(message, TakeNoticeReply):
+        if isinstance(message, TakePrepareReply):
             cluster.cut(sender, target)
             cluster.world.at(0, cluster.heal)
         elif isinstance(message, ForwardPut) and message.request.changes[0].action == REMOVE_SEEN:
             late.append((sender, target, message))
-        return isinstance(message, TakeNoticeReply) or (sender, target, message) in late
+        return isinstance(message, TakePrepareReply) or (sender, target, message) in late
 
     end = drop(cluster, is_dropped)
     client = send(cluster, cluster.fallback, on_key("GETDEL @"))

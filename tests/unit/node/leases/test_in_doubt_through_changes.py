@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from quorate.node.leases.messages import ReceiptsAsk, ReceiptsWrite, TakeNoticeReply
+from quorate.node.leases.messages import CompletionsAsk, CompletionsWrite, TakePrepareReply
 from quorate.node.store import Admin, MembershipChange
 from tests.unit.redis_cluster import TaggedCluster, drop, on_key, reply_of, send
 from tests.unit.resp_session import Session
@@ -20,9 +20,9 @@ def cut_off_with_notice(cluster: TaggedCluster) -> Session:
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
 
     def is_dropped(sender: int, target: int, message: Any) -> bool:
-        if isinstance(message, TakeNoticeReply):
+        if isinstance(message, TakePrepareReply):
             cluster.world.at(0, partial(isolate, cluster, sender))
-        return isinstance(message, TakeNoticeReply)
+        return isinstance(message, TakePrepareReply)
 
     end = drop(cluster, is_dropped)
     client = send(cluster, cluster.fallback, on_key("GETDEL @"))
@@ -111,12 +111,12 @@ def test_receipts_are_found_on_the_replicas_of_a_ring_that_the_taker_has_missed(
     join(cluster, 5, 6, 7)
     assert 5 in replicas(cluster)
     witness = next(one for one in replicas(cluster) if one != 5)
-    end = drop(cluster, lambda _, target, message: isinstance(message, ReceiptsWrite) and target not in (5, witness))
+    end = drop(cluster, lambda _, target, message: isinstance(message, CompletionsWrite) and target not in (5, witness))
     assert cluster.call(witness, on_key("GETDEL @")) == b"job"
     end()
     leave(cluster, 5)
     assert replicas(cluster) == before
-    end = drop(cluster, lambda _, target, message: isinstance(message, ReceiptsAsk) and target == witness)
+    end = drop(cluster, lambda _, target, message: isinstance(message, CompletionsAsk) and target == witness)
     cluster.heal()
     cluster.world.run(5_000)
     end()
@@ -135,7 +135,7 @@ def test_a_replica_that_is_set_back_does_not_deny_a_receipt(is_told: bool) -> No
     snapshot = dict(cluster.engines[restored].data)
     cluster.cut(restored, third)
     restart(cluster, restored)
-    end = drop(cluster, lambda _, target, message: isinstance(message, ReceiptsWrite) and target == third)
+    end = drop(cluster, lambda _, target, message: isinstance(message, CompletionsWrite) and target == third)
     assert cluster.call(witness, on_key("GETDEL @")) == b"job"
     end()
     cluster.kill(restored)

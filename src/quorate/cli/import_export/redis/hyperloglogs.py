@@ -6,7 +6,7 @@ import json
 import zlib
 from base64 import b64decode, b64encode
 
-from quorate.node.crdt.hyperloglog import REGISTER_MAX, REGISTERS
+from quorate.base.hyperloglog import REGISTER_MAX, REGISTERS
 
 MEDIA_TYPE = b"application/vnd.quorate.hyperloglog+json"
 _HEADER_BYTES = 16
