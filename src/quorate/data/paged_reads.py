@@ -32,6 +32,10 @@ T = TypeVar("T")
 _REMOVED_MIN: Final = 256
 
 
+class TooLargeForOneValue(CallerError):
+    """A collection must be read in parts."""
+
+
 def members(store: KeyStore, key: Key, collection: Collection) -> PagedMembers:
     pages = store.pages(*key)
     pages.roots = pages.roots or roots_of(collection.elements)
@@ -165,7 +169,7 @@ async def as_one_value(session: Session, key: Key, found: GetResult) -> GetResul
     if found.collection is not None and found.collection.is_paged:
         paged = paged_in(found.collection.elements[0])
         if paged.count > ELEMENTS_MAX or paged.size_bytes > ONE_VALUE_BYTES_MAX:
-            raise CallerError(TOO_LARGE_FOR_ONE_VALUE)
+            raise TooLargeForOneValue(TOO_LARGE_FOR_ONE_VALUE)
     return await whole(session, key, found)
 
 

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from typing import TypeVar, cast
 
 from quorate.base import steps
-from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.limits import RANGE_BYTES_MAX
 from quorate.data import paged_reads, typed_parts
@@ -15,7 +14,7 @@ from quorate.data.session import Failed, Session
 from quorate.data.typed_values import siblings_of
 from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.versions.record import Elements, Sibling
-from quorate.node.pages.members import TOO_LARGE_FOR_ONE_VALUE, Members
+from quorate.node.pages.members import Members
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
 from quorate.node.store import KeyStore
@@ -59,9 +58,7 @@ async def _values(session: Session, snapshot: Snapshot, bucket: bytes, entry: En
     if paged_reads.size_in_pages(found):
         try:
             found = await paged_reads.as_typed_value(_reading(session, snapshot, entry), (bucket, entry.key), found)
-        except CallerError as error:
-            if str(error) != TOO_LARGE_FOR_ONE_VALUE:
-                raise
+        except paged_reads.TooLargeForOneValue:
             return []
     return siblings_of(found)
 

@@ -139,7 +139,7 @@ def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[
         raise CallerError("a typed value has no operation id: leave out the condition, or OP and repeated attempts")
     if request.condition != IF_UNCHANGED and request.context is not None and request.context.clock:
         raise CallerError(
-            "a typed value replaces all that the key holds: leave out the context, or change single cells"
+            "a typed value replaces all that the key holds: leave out the context, or change single members"
         )
     kind = _KINDS[request.content_type]
     if kind == LIST and not serialised:

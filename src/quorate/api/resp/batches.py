@@ -14,15 +14,15 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, encoded, execute, handler_of
 from quorate.api.resp.command import BLOCKING, WRITE, Command
-from quorate.api.resp.key_order import NO_KEYS
+from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.parser import held_bytes_of
+from quorate.api.resp.pipeline import NO_KEYS
 from quorate.api.resp.pops import until_known
-from quorate.api.resp.waiting_commands import run_in_order
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -33,9 +33,6 @@ from quorate.data.failures import CHANGING_KIND, NOT_SERVING
 from quorate.data.keys import Key
 from quorate.data.transactions.runner import WatchedKeyChanged
 from quorate.dynamo.versions.record import Context
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 EXEC: Final = b"EXEC"
 _COMMANDS_PER_TURN: Final = 1_024
@@ -116,7 +113,7 @@ def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: 
         connection.run_again([[EXEC]], held_bytes_of([EXEC]))
         return b""
 
-    run_in_order(connection, Command("exec", handler_of(prepare), 1, 1, "", WRITE), [EXEC])
+    connection.run_in_order(Command("exec", handler_of(prepare), 1, 1, "", WRITE), [EXEC])
 
 
 def _ends_turn(count: int) -> bool:
@@ -154,7 +151,7 @@ def _plan(
 def _uses_of(connection: RespConnection, commands: list[list[bytes]]) -> Divided[dict[int, _Use] | None]:
     """Return how each command uses keys, by its position. Returns None while a bucket is changing to
     `conflicts=none`."""
-    table, properties = connection.server.commands_for(connection), connection.store.bucket_properties
+    table, properties = connection.server.commands.all, connection.store.bucket_properties
     uses: dict[int, _Use] = {}
     shared: dict[tuple[object, ...], _Use] = {}
     known: set[bytes] = set()
@@ -198,7 +195,7 @@ def _start(
 def _keys_of(connection: RespConnection, command: Command, arguments: list[bytes]) -> list[Key] | None:
     """Return the command's keys, or None if a name is invalid. Such a command fails when it runs."""
     try:
-        return [split_name(name) for name in command.present_names(connection, arguments)] if command.first_key else []
+        return [split_name(name) for name in connection.key_names(command, arguments)]
     except CallerError:
         return None
 
@@ -276,7 +273,7 @@ class _Batch:
         self._bodies_bytes = 0
 
     def start(self, connection: RespConnection) -> None:
-        run_in_order(connection, Command("exec", handler_of(self._run), 1, 1, "", WRITE), [EXEC])
+        connection.run_in_order(Command("exec", handler_of(self._run), 1, 1, "", WRITE), [EXEC])
 
     async def _run(self, call: Call, arguments: list[bytes]) -> bytes:
         call.hold(await slices.stepped(call, _held_bytes(self._commands)))

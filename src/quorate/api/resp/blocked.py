@@ -17,11 +17,12 @@ from collections import deque
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call
 from quorate.api.resp.command import BLOCKING, Command
+from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.liveness import keep_alive
 from quorate.api.resp.pops import IN_DOUBT, Pop, taking
 from quorate.base import limits
@@ -33,9 +34,6 @@ from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.waiting import POLL_MS, Line, Timer
 from quorate.dynamo.versions.record_types import Context
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 _WHY: Final = "two clients could get the same element"
 _ENDED: Final = Failure("caller", "the client has left")

@@ -9,9 +9,10 @@ The operations in `quorate.data` make the same checks when they run. A test comp
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from quorate.api.resp.command import BLOCKING, Command
+from quorate.api.resp.command import BLOCKING, NOT_IN_TRANSACTIONS, Command
+from quorate.api.resp.options import database_number
 from quorate.api.resp.rights import SOURCES
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
@@ -21,9 +22,7 @@ from quorate.data.typed_values import MEDIA_TYPES
 from quorate.data.types.bitmaps import BITS_NEED
 from quorate.data.types.lists import LISTS_NEED
 from quorate.node.crdt.elements import LIST, STREAM
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
+from quorate.node.store import KeyStore
 
 _GROUPS: Final = {"list": LISTS_NEED, "stream": STREAMS_NEED, "scripting": ("scripts need", INTERLEAVED)}
 """All commands of these groups need `conflicts=none`."""
@@ -45,13 +44,16 @@ _HAS_CONDITION: Final[dict[str, Callable[[list[bytes]], bool]]] = {
 }
 
 
-def check_buckets(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
-    """Raise `CallerError` if a bucket always refuses this command. The number of arguments must be valid."""
-    store = connection.server.store
+def check_queued(store: KeyStore, command: Command, arguments: list[bytes], database: int, names: list[bytes]) -> None:
+    """Raise `CallerError` if a command on the keys `names` is certain to fail in a MULTI."""
+    if NOT_IN_TRANSACTIONS in command.flags:
+        raise CallerError(f"'{command.name}' is not allowed inside a transaction")
+    if command.name == "select" and database_number(arguments[1]) != database:
+        raise CallerError("a transaction cannot change the database; send SELECT before MULTI")
     if not command.first_key or not store.serves:
         return
     try:
-        keys = [split_name(name) for name in command.present_names(connection, arguments)]
+        keys = [split_name(name) for name in names]
     except CallerError:
         return  # As in Redis, a command with bad arguments is queued, and fails when it runs.
     if need := _need_of(command, arguments, keys):

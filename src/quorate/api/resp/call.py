@@ -7,18 +7,17 @@ reply. The same coroutine runs alone, in a transaction and in a script. Only its
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import cast
 
 from quorate.api.resp import replies
 from quorate.api.resp.command import Command, Handler
+from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.pipeline import PendingReply
 from quorate.base.failure import Failure
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.node.pages.selections import BEING_SELECTED
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 
 class Call(Session):
@@ -67,14 +66,19 @@ def handler_of(run: DataCommand) -> Handler:
     return handler
 
 
+def session_for(pending: PendingReply) -> Session:
+    """Return a session without a check of rights, for a command that has passed that check already."""
+    return Session(cast(RespConnection, pending.connection).server.database)
+
+
 def repeat_if_unprepared(
-    connection: RespConnection, request: PutRequest, failure: Failure, reply: Callable[[PutResult | Failure], None]
+    pending: PendingReply, request: PutRequest, failure: Failure, reply: Callable[[PutResult | Failure], None]
 ) -> None:
     """Handle the failure of a write that has no session. Retry it if its collection is only being prepared."""
     if failure.message != BEING_SELECTED:
         reply(failure)
         return
-    session = Session(connection.server.database)  # The command's rights were checked when it began.
+    session = session_for(pending)
     session.run(session.put(request), reply)
 
 

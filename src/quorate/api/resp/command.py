@@ -7,21 +7,17 @@ why the table includes the `KV.*` commands.
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.api.arguments import INTEGER_DIGITS_MAX
 from quorate.api.resp import replies
-from quorate.api.resp.key_order import CHANGES, MEMBERS, NO_KEYS, READS, SETS, Ticket
-from quorate.base import databases
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.pipeline import CHANGES, MEMBERS, NO_KEYS, READS, SETS
 
 ANY_NUMBER = 1 << 30
 
-Handler = Callable[["RespConnection", list[bytes]], None]
-"""Runs a command. It gets the connection and all arguments, starting with the name, after their count is checked. It
-must create exactly one pending reply, or raise `CallerError`."""
+Handler = Callable[[Any, list[bytes]], None]
+"""Runs a command. It gets the `RespConnection` and all arguments, starting with the name, after their count is checked.
+It must create exactly one pending reply, or raise `CallerError`."""
 
 
 _MEMBERS: Final = {
@@ -162,28 +158,6 @@ class Command:
             return arguments[self.first_key : at] + arguments[at + 1 : end]
         last = self.last_key if self.last_key > 0 else len(arguments) + self.last_key
         return arguments[self.first_key : last + 1 : self.key_step]
-
-    def present_names(self, connection: RespConnection, arguments: list[bytes]) -> list[bytes]:
-        """Return the canonical name of each key, on which rights, ordering and transactions are based."""
-        given = self.keys(arguments)
-        names = [connection.present_name(name) for name in given]
-        database = None if self.target_database is None else self.target_database(arguments)
-        if database is not None and database != connection.database:
-            names[-1] = databases.PREFIXES[database] + given[-1]
-        return names
-
-    def ticket(self, connection: RespConnection, arguments: list[bytes]) -> Ticket:
-        """For the connection's `key_order`."""
-        kind = self.kind
-        if self.on_one_key:
-            if kind == SETS and (len(arguments) > 3 or len(arguments[2]) > connection.server.value_bytes_max):
-                kind = CHANGES
-            return Ticket(kind, [connection.present_name(arguments[1])], frozenset(arguments[self.members]))
-        if self.lists:
-            ticket = Ticket(kind, connection.key_order.names())
-            ticket.runs_alone = True
-            return ticket
-        return Ticket(kind, list(dict.fromkeys(self.present_names(connection, arguments))))
 
 
 class CommandTable:

@@ -14,21 +14,21 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol, cast
+from typing import Final, Protocol, cast
 
 from quorate.api.logins import Login
 from quorate.api.resp import first_release, replies
+from quorate.api.resp.bucket_refusals import check_queued
 from quorate.api.resp.command import BLOCKING, Command
-from quorate.api.resp.deadlines import LATE, Late, time_left
-from quorate.api.resp.key_order import NO_KEYS, KeyOrder
+from quorate.api.resp.listener import Client, RespListener
 from quorate.api.resp.liveness import peer_closed
-from quorate.api.resp.options import TimeLimit
+from quorate.api.resp.options import LATE, TOO_LATE, Late, TimeLimit, time_left
 from quorate.api.resp.overload_retries import RetryingStore
 from quorate.api.resp.parser import CommandDropped, NoRoom, ProtocolError, RequestParser
-from quorate.api.resp.pending_replies import PendingReply
+from quorate.api.resp.pipeline import CHANGES, NO_KEYS, SETS, PendingReply, Ticket
 from quorate.api.resp.queued_commands import Transaction
-from quorate.api.resp.rights import check_rights
-from quorate.api.resp.waiting_commands import run_in_order
+from quorate.api.resp.rights import check_rights, is_known_allowed
+from quorate.api.resp.subscriptions import Subscriber
 from quorate.api.tls import lacks_certificate, take_in_more
 from quorate.base import databases, limits
 from quorate.base.errors import CallerError, Overloaded
@@ -40,10 +40,6 @@ from quorate.net.age import FrameAge
 from quorate.node.reports.command_log import Usage
 from quorate.node.store import Store
 from quorate.node.users.users import NOTHING, Account
-
-if TYPE_CHECKING:
-    from quorate.api.resp.listener import RespListener
-    from quorate.api.resp.subscriptions import Subscriber
 
 NO_ROOM: Final = "requests of other clients take up all memory for large values; retry later"
 _ERROR_MARK: Final = 45  # "-"
@@ -62,13 +58,13 @@ class Blocked(Protocol):
         """Called when earlier blocking commands have ended, or the connection or its rights have changed."""
 
 
-class RespConnection:
+class RespConnection(Client):
     """The `asyncio.Protocol` of one client. It does not inherit from that class, because a compiled class cannot."""
 
     def __init__(self, server: RespListener, number: int, commands: dict[bytes, Command]) -> None:
+        super().__init__(number)
         self.server = server
-        self.store: Store = cast(Store, RetryingStore(self, server.store))
-        self.number = number  # The client id that CLIENT ID shows.
+        self.store: Store = cast(Store, RetryingStore(self, server))
         self.commands = commands
         """The commands that the client may run in its current state, such as before AUTH or after SUBSCRIBE."""
         self.held_because = ""  # Why all other commands are refused, or empty.
@@ -78,30 +74,20 @@ class RespConnection:
         self.prepared: deque[bytes | Callable[[RespConnection], None]] = deque()
         """The replies of a transaction that has run, or a function that starts one (`batches`)."""
         self.authenticated = False
-        self.stranger = True
-        """True until the client has run a command while authenticated. Such clients are evicted first when connections
-        run out."""
         self.login: Login | None = None
         self.account = NOTHING  # The current rights of `login`.
-        self.runs_alone = False  # True while later commands must wait, during a login or a command on all keys.
         self.failed_logins = 0
         self.resp3 = False
         self.database = 0  # The number chosen with SELECT.
         self._barrier: tuple[PendingReply, Callable[[], bytes]] | None = None  # See `after_earlier_commands`.
         self.client_release, self._former_names = server.presumed_release, server.first_release_names
         self.name, self.address = b"", ""
-        self.pending: deque[PendingReply] = deque()  # The replies that have not been written yet, oldest first.
         self.blocked: dict[PendingReply, Blocked] = {}  # Blocking commands without a reply, oldest first.
         self.deferred: dict[PendingReply, Callable[[None], None]] = {}  # See `when_next`.
-        self.key_order = KeyOrder()
         self.unordered = False  # True if the client has turned off the ordering of commands on the same key.
-        self.in_flight = 0  # How many requests to the store the running commands may have in flight.
-        self.in_flight_max = limits.PIPELINE_REQUESTS_MAX  # Reduced for a while after the node was overloaded.
         self.waited_ms = 0  # How long the command that is starting has waited for earlier ones.
         self.moved_up_ms = 0.0  # When a waiting command was last started.
-        self.held_bytes = 0
         self._counted_bytes = 0  # The bytes that this connection has registered in `server.memory`.
-        self.flush_due = False
         self.connected_ms = self.received_ms = self._clock_ms = server.now_ms
         self._age = FrameAge()  # Estimates the age of commands that carry the client's clock.
         self._parser = RequestParser(value_bytes_max=server.value_bytes_max)
@@ -126,6 +112,7 @@ class RespConnection:
         if lacks_certificate(transport):
             self._transport.write(replies.error("ERR", "this cluster needs a client certificate"))
         elif self.server.admit(self):
+            self.log_in(self.server.logins.initial)
             return
         else:
             self._transport.write(replies.error("ERR", "max number of clients reached"))
@@ -220,6 +207,17 @@ class RespConnection:
         """Return the bucket and key that this client calls `name`. Raises `CallerError`."""
         return split_name(self.present_name(name))
 
+    def key_names(self, command: Command, arguments: list[bytes]) -> list[bytes]:
+        """Return the canonical name of each key of a command. Rights, ordering and transactions are based on these."""
+        if not command.first_key:
+            return []
+        given = command.keys(arguments)
+        names = [self.present_name(name) for name in given]
+        database = None if command.target_database is None else command.target_database(arguments)
+        if database is not None and database != self.database:
+            names[-1] = databases.PREFIXES[database] + given[-1]
+        return names
+
     def shown(self, names: list[bytes]) -> list[bytes]:
         """Convert canonical names to the names that this client uses."""
         if self.database:
@@ -259,12 +257,21 @@ class RespConnection:
             self.close_after_replies()
 
     def denial(self, command: Command, arguments: list[bytes], account: Account | None = None) -> bytes:
-        """Return the error reply if `account` (by default the connection's) may not run the command, or else
-        nothing."""
+        """Return the error reply if `account` (by default the connection's) may not run the command, or else nothing.
+
+        A denial is written to the audit log.
+        """
+        account = account or self.account
+        if account.everything or is_known_allowed(account, command, arguments, self.database):
+            return b""
         try:
-            return check_rights(self, account or self.account, command, arguments)
+            denied = check_rights(account, command, arguments, self.database, self.key_names(command, arguments))
         except CallerError as error:
             return replies.caller_error(error)
+        if denied is None:
+            return b""
+        self.server.logins.audit.denied(account.name, self.address, denied[1])
+        return replies.error("NOPERM", denied[0])
 
     def set_authenticated(self, authenticated: bool) -> None:
         """Apply the commands and limits of an authenticated client, or those of an unauthenticated one after RESET."""
@@ -288,7 +295,7 @@ class RespConnection:
         self.unordered = unordered
         self._former_names = self.server.first_release_names and not unordered  # Only current clients send UNORDERED.
         self.in_flight_max = limits.PIPELINE_COMMANDS_MAX if unordered else limits.PIPELINE_REQUESTS_MAX
-        self.store = store if unordered else cast(Store, RetryingStore(self, store))
+        self.store = store if unordered else cast(Store, RetryingStore(self, self.server))
 
     @property
     def open(self) -> bool:
@@ -340,10 +347,6 @@ class RespConnection:
         """True if the client has sent other commands together with the current one."""
         return len(self.pending) > 1 or self._parser.has_more
 
-    def slow_down(self) -> None:
-        """Halve the number of requests in flight, because the node is overloaded."""
-        self.in_flight_max = max(limits.PIPELINE_REQUESTS_MIN, self.in_flight_max // 2)
-
     def hold(self, why: str, commands: dict[bytes, Command]) -> None:
         """Refuse everything except `commands`, until `release` is called."""
         self.held_because = why
@@ -352,7 +355,7 @@ class RespConnection:
     def release(self) -> None:
         self.transaction = None
         self.held_because = ""
-        self.commands = self.server.commands_for(self)
+        self.commands = self.server.commands.all if self.authenticated else self.server.commands.before_login
 
     def block(self, pending: PendingReply, pop: Blocked) -> None:
         """Register a blocking pop, and watch for the end of the connection while it waits."""
@@ -367,7 +370,7 @@ class RespConnection:
 
     def run_again(self, commands: list[list[bytes]], held_bytes: int) -> None:
         """Replay queued commands, ahead of any input that arrived after them."""
-        self._parser.put_back(commands, held_bytes)
+        self._parser.replay(commands, held_bytes)
 
     def close_after_replies(self) -> None:
         """Stop reading, and close the connection once all commands so far have been answered."""
@@ -381,6 +384,12 @@ class RespConnection:
         if not self.flush_due:
             self.flush_due = True
             self.server.flush_soon(self)
+
+    def on_first_reply(self) -> None:
+        """Schedule a flush, and read the clock by which the commands of this iteration are timed."""
+        self.flush_due = True
+        self._clock_ms = self.server.clock.monotonic_ms()
+        self.server.flush_soon(self)
 
     # Methods for the listener.
 
@@ -530,13 +539,13 @@ class RespConnection:
         commands = self.commands
         command = commands.get(name) or commands.get(name.upper())
         if command is None:
-            self.server.refuse(self, arguments)
+            self.reply(self._refuse(arguments))
         elif not command.arguments_min <= len(arguments) <= command.arguments_max:
             self.reply(command.wrong_number())
         elif command.kind == NO_KEYS or self.unordered:
             self.start(command, arguments)
         elif len(arguments) > limits.PIPELINE_REQUEST_ARGUMENTS:
-            run_in_order(self, command, arguments)
+            self.run_in_order(command, arguments)
         elif command.on_one_key and self.key_order.free(key := self.present_name(arguments[1])):
             self.start(command, arguments)
             pending = self.pending[-1]
@@ -545,7 +554,117 @@ class RespConnection:
                 pending.kind = command.kind
                 self.key_order.alone[key] = pending
         else:
-            run_in_order(self, command, arguments)
+            self.run_in_order(command, arguments)
+
+    def _refuse(self, arguments: list[bytes]) -> bytes:
+        """Return the reply to a command that the client cannot run in its current state. After MULTI, queue it."""
+        table, name = self.server.commands, arguments[0]
+        command = table.find(name)
+        if self.transaction is not None:
+            return self._queue(self.transaction, command, arguments)
+        if self.held_because:
+            denied = b""
+            if command is not None and command.arguments_min <= len(arguments) <= command.arguments_max:
+                denied = self.denial(command, arguments)
+            return denied or replies.error("ERR", f"'{replies.shown(name)}' was not executed: {self.held_because}")
+        if command is not None and not self.authenticated:
+            return replies.error("NOAUTH", "Authentication required.")
+        return table.refusal(name)
+
+    def _queue(self, transaction: Transaction, command: Command | None, arguments: list[bytes]) -> bytes:
+        """Queue a command, and return the reply. A command that is certain to fail aborts the transaction."""
+        try:
+            if command is None:
+                error = self.server.commands.refusal(arguments[0])
+            elif not command.arguments_min <= len(arguments) <= command.arguments_max:
+                error = command.wrong_number()
+            else:
+                error = self.denial(command, arguments)
+                if not error:
+                    check_queued(
+                        self.server.store, command, arguments, self.database, self.key_names(command, arguments)
+                    )
+                    transaction.queue(arguments)
+                    return replies.QUEUED
+        except CallerError as problem:
+            error = replies.caller_error(problem)
+        transaction.refuse()
+        return error
+
+    def run_in_order(self, command: Command, arguments: list[bytes]) -> None:
+        """Run a command once the earlier commands on its keys allow it.
+
+        A request's time limit begins when it starts. So large commands count as several requests, and the connection
+        starts only as much work as the node can finish in time.
+        """
+        ticket = self._ticket(command, arguments)
+        ticket.account = self.account
+        self.runs_alone = ticket.runs_alone
+        if len(ticket.names) > 1:
+            ticket.held_bytes = limits.KEY_IN_USE_BYTES * len(ticket.names)
+            self.held_bytes += ticket.held_bytes
+            ticket.more_requests = min(len(ticket.names), limits.FAN_OUT_REQUESTS_MAX) - 1
+        elif not ticket.runs_alone:
+            ticket.more_requests = len(arguments) // limits.PIPELINE_REQUEST_ARGUMENTS
+            if ticket.members:  # Such commands start together, but their coordinator applies them one by one.
+                ticket.more_requests += _size_of(arguments) // limits.PIPELINE_REQUEST_BYTES
+        self.in_flight += ticket.more_requests
+        if self.key_order.enter(ticket):
+            self.start(command, arguments)
+            self._started(ticket, self.pending[-1])
+        else:
+            self._hold_back(ticket, command, arguments)
+
+    def _ticket(self, command: Command, arguments: list[bytes]) -> Ticket:
+        kind = command.kind
+        if command.on_one_key:
+            if kind == SETS and (len(arguments) > 3 or len(arguments[2]) > self.server.value_bytes_max):
+                kind = CHANGES
+            return Ticket(kind, [self.present_name(arguments[1])], frozenset(arguments[command.members]))
+        if command.lists:
+            ticket = Ticket(kind, self.key_order.names())
+            ticket.runs_alone = True
+            return ticket
+        return Ticket(kind, list(dict.fromkeys(self.key_names(command, arguments))))
+
+    def _started(self, ticket: Ticket, pending: PendingReply) -> None:
+        if pending.body is None:
+            pending.ticket = ticket
+        else:
+            self.finish(ticket, pending.body)
+
+    def _hold_back(self, ticket: Ticket, command: Command, arguments: list[bytes]) -> None:
+        """Reserve the reply's place for a command that must wait. It later runs as the user who sent it, even if
+        another has logged in since."""
+        clock = self.server.clock
+        arrived_ms = clock.monotonic_ms()
+        sender = self.login
+        size = _size_of(arguments)
+        ticket.held_bytes += size
+        self.held_bytes += size
+        place = ticket.place = self.pending_reply()
+        self.in_flight -= 1  # A waiting command has no request in flight.
+
+        def start() -> None:
+            now_ms = clock.monotonic_ms()
+            self.waited_ms = int(now_ms - arrived_ms)
+            resp3, self.resp3 = self.resp3, place.resp3
+            login, account = self.login, self.account
+            self.login, self.account = sender, self.server.logins.rights_of(sender)
+            if now_ms - max(arrived_ms, self.moved_up_ms) < limits.REQUEST_TIMEOUT_MAX_MS:
+                self.moved_up_ms = now_ms  # A long queue does not time out as long as it advances.
+                self.start(command, arguments)
+            else:
+                self.reply(replies.failure(Failure("overloaded", TOO_LATE)))
+            self.resp3 = resp3
+            self.login, self.account = login, account
+            self.waited_ms = 0
+            own = self.pending.pop()
+            if own in self.deferred:
+                self.deferred[place] = self.deferred.pop(own)
+            self._started(ticket, own)
+
+        ticket.start = start
 
     def start(self, command: Command, arguments: list[bytes]) -> None:
         """Check the user's rights, and call the command's handler. Every command passes through here."""
@@ -560,8 +679,8 @@ class RespConnection:
             is_replay = bool(self.prepared) and command.name == "exec"
         started_ms = self._clock_ms
         try:
-            if not self.account.everything:
-                denied = check_rights(self, self.account, command, arguments)
+            if not self.account.everything and not is_known_allowed(self.account, command, arguments, self.database):
+                denied = self.denial(command, arguments)
                 if denied:
                     usage.rejected += 1
                     self.reply(denied)
@@ -703,3 +822,10 @@ class RespConnection:
         self._closing = True
         if self._transport is not None:
             self._transport.close()
+
+
+def _size_of(arguments: list[bytes]) -> int:
+    size = 0
+    for argument in arguments:
+        size += len(argument)
+    return size

@@ -12,13 +12,10 @@ from typing import Final
 
 from quorate.api.audit import Audit
 from quorate.api.logins import Logins
-from quorate.api.resp import first_release, replies
-from quorate.api.resp.bucket_refusals import check_buckets
-from quorate.api.resp.command import NOT_IN_TRANSACTIONS, Command, CommandTable
-from quorate.api.resp.connection import RespConnection
+from quorate.api.resp import first_release
+from quorate.api.resp.command import CommandTable
 from quorate.api.resp.key_counts import KeyCounts
-from quorate.api.resp.options import database_number
-from quorate.api.resp.queued_commands import Transaction
+from quorate.api.resp.pipeline import Pipeline
 from quorate.api.resp.scan_cursors import CURSOR_CHANNEL, ScanCursors
 from quorate.api.resp.scripting.scripts import CHANNEL, Scripts
 from quorate.api.resp.subscriptions import Subscriptions
@@ -26,7 +23,6 @@ from quorate.api.resp.topology import Topology
 from quorate.api.timeouts import Timeouts
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
-from quorate.base.errors import CallerError
 from quorate.base.measures import Measures
 from quorate.base.ports import Cancellable, Clock, Scheduler
 from quorate.data.database import Database
@@ -40,6 +36,34 @@ _STALL_MS: Final = 150.0
 """If the periodic sweep is later than this, the event loop has stalled."""
 
 
+class Client(Pipeline):
+    """A connection as the listener sees it. `RespConnection` implements and documents the methods."""
+
+    def __init__(self, number: int) -> None:
+        super().__init__()
+        self.number = number  # The id that CLIENT ID shows.
+        self.stranger = True
+        """True until the client has run a command while authenticated. Strangers are evicted first."""
+
+    def flush(self) -> None:
+        raise NotImplementedError
+
+    def overdue(self, now_ms: float) -> bool:
+        raise NotImplementedError
+
+    def renew_login(self) -> None:
+        raise NotImplementedError
+
+    def set_value_bytes_max(self, value_bytes_max: int) -> None:
+        raise NotImplementedError
+
+    def close_after_replies(self) -> None:
+        raise NotImplementedError
+
+    def abort(self) -> None:
+        raise NotImplementedError
+
+
 class RespListener:
     """Serves `store` to Redis clients. Call `close` to end all connections and the timer.
 
@@ -48,7 +72,6 @@ class RespListener:
 
     def __init__(
         self,
-        commands: CommandTable,
         store: Store,
         clock: Clock,
         scheduler: Scheduler,
@@ -63,7 +86,7 @@ class RespListener:
         first_release_names: bool = False,
     ) -> None:
         assert 0 < value_bytes_max < limits.COMMAND_BYTES_MAX, "a value must fit into a command"
-        self.commands, self.store = commands, store
+        self.commands, self.store = self.command_table(), store
         self.first_release_names, self.presumed_release = first_release_names, first_release.UNKNOWN
         self.backups = backups  # None if the store is in memory.
         self.clock = clock
@@ -81,8 +104,8 @@ class RespListener:
         self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
         self.scripts = Scripts()
         self.pops_in_flight = 0  # Pops whose elements are neither delivered nor requeued yet.
-        self.connections: dict[int, RespConnection] = {}  # By client id, oldest first.
-        self._strangers: dict[int, RespConnection] = {}  # The connections that are evicted first.
+        self.connections: dict[int, Client] = {}  # By client id, oldest first.
+        self._strangers: dict[int, Client] = {}  # The connections that are evicted first.
         self.on_empty: Callable[[], None] = lambda: None  # Called when the last client has disconnected.
         self.compactions: Compactions | None = None  # None if the store is in memory.
         self.settings: Callable[[], Mapping[str, str]] = dict  # Returns the settings that CONFIG SET can change.
@@ -93,14 +116,12 @@ class RespListener:
         self.activity: Activity | None = None  # None in tests, as is `measures`.
         self.measures: Measures | None = None
         self.connections_made = self.commands_per_s = self._commands_before = 0
-        self._flush_due: list[RespConnection] = []
+        self._flush_due: list[Client] = []
         self._closed = self._sweep_was_late = False
         self._timer: Cancellable = scheduler.call_later(self.timeouts.sweep_ms, self._sweep)
 
-    def connect(self) -> RespConnection:
-        """Create the protocol object of a new connection. This is the factory for `loop.create_server`."""
-        self.connections_made += 1
-        return RespConnection(self, self.connections_made, self.commands.before_login)
+    def command_table(self) -> CommandTable:
+        raise NotImplementedError
 
     def close(self) -> None:
         """Stop accepting commands. Each connection closes once its replies are sent. Safe to call repeatedly."""
@@ -117,7 +138,7 @@ class RespListener:
 
     # Methods for connections.
 
-    def admit(self, connection: RespConnection) -> bool:
+    def admit(self, connection: Client) -> bool:
         """Register a new connection, or return False. At the limit, the oldest one that has not authenticated is
         evicted."""
         if self._closed:
@@ -131,15 +152,14 @@ class RespListener:
             self.store.count("strangers_dropped")
         self.connections[connection.number] = connection
         self.meet(connection)
-        connection.log_in(self.logins.initial)
         return True
 
-    def meet(self, connection: RespConnection) -> None:
+    def meet(self, connection: Client) -> None:
         """Mark a connection as unauthenticated, which makes it a candidate for eviction."""
         connection.stranger = True
         self._strangers[connection.number] = connection
 
-    def recognize(self, connection: RespConnection) -> None:
+    def recognize(self, connection: Client) -> None:
         """Protect an authenticated connection from eviction."""
         connection.stranger = False
         self._strangers.pop(connection.number, None)
@@ -149,67 +169,21 @@ class RespListener:
         for connection in self.connections.values():
             connection.set_value_bytes_max(value_bytes_max)
 
-    def forget(self, connection: RespConnection) -> None:
+    def forget(self, connection: Client) -> None:
         self._strangers.pop(connection.number, None)
         self.connections.pop(connection.number, None)
         if not self.connections:
             self.on_empty()
-
-    def commands_for(self, connection: RespConnection) -> dict[bytes, Command]:
-        return self.commands.all if connection.authenticated else self.commands.before_login
 
     def _renew_logins(self) -> None:
         """Apply a change of users to all open connections."""
         for connection in list(self.connections.values()):
             connection.renew_login()
 
-    def refuse(self, connection: RespConnection, arguments: list[bytes]) -> None:
-        """Handle a command that the client cannot run in its current state. After MULTI, that means queuing it."""
-        name = arguments[0]
-        if connection.transaction is not None:
-            connection.reply(self._queue(connection, connection.transaction, arguments))
-        elif connection.held_because:
-            held = replies.error("ERR", f"'{replies.shown(name)}' was not executed: {connection.held_because}")
-            connection.reply(self._denial(connection, arguments) or held)
-        elif not connection.authenticated and self.commands.find(name) is not None:
-            connection.reply(replies.error("NOAUTH", "Authentication required."))
-        else:
-            connection.reply(self.commands.refusal(name))
-
-    def _denial(self, connection: RespConnection, arguments: list[bytes]) -> bytes:
-        """Return the error reply if this is a valid command that the user has no right to run, or else nothing."""
-        command = self.commands.find(arguments[0])
-        if command is None or not command.arguments_min <= len(arguments) <= command.arguments_max:
-            return b""
-        return connection.denial(command, arguments)
-
-    def _queue(self, connection: RespConnection, transaction: Transaction, arguments: list[bytes]) -> bytes:
-        """Queue a command, and return the reply. A command that is certain to fail aborts the transaction."""
-        try:
-            error = self._unfit_for_queue(connection, arguments)
-            if not error:
-                transaction.queue(arguments)
-                return replies.QUEUED
-        except CallerError as problem:
-            error = replies.caller_error(problem)
-        transaction.refuse()
-        return error
-
-    def _unfit_for_queue(self, connection: RespConnection, arguments: list[bytes]) -> bytes:
-        name = arguments[0]
-        command = self.commands.find(name)
-        if command is None:
-            return self.commands.refusal(name)
-        if not command.arguments_min <= len(arguments) <= command.arguments_max:
-            return command.wrong_number()
-        denied = connection.denial(command, arguments)
-        if not denied and NOT_IN_TRANSACTIONS in command.flags:
-            return replies.error("ERR", f"'{command.name}' is not allowed inside a transaction")
-        if command.name == "select" and database_number(arguments[1]) != connection.database:
-            return replies.error("ERR", "a transaction cannot change the database; send SELECT before MULTI")
-        if not denied:
-            check_buckets(connection, command, arguments)
-        return denied
+    def publish(self, channel: bytes, message: bytes, sharded: bool) -> int:
+        """Send a message to the subscribers on all nodes. Returns the number of those on this node."""
+        self.store.publish(channel, message, sharded)
+        return self.subscriptions.deliver(channel, message, sharded)
 
     def _on_published(self, channel: bytes, message: bytes, sharded: bool) -> None:
         if channel == CHANNEL and sharded:  # Subscribers must not see the scripts of other users.
@@ -219,7 +193,7 @@ class RespListener:
         else:
             self.subscriptions.deliver(channel, message, sharded)
 
-    def flush_soon(self, connection: RespConnection) -> None:
+    def flush_soon(self, connection: Client) -> None:
         """Flush `connection` at the end of this iteration of the event loop."""
         due = self._flush_due
         due.append(connection)

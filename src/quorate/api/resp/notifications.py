@@ -7,8 +7,9 @@ messages for its own subscribers. Without subscribers this costs nothing.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from quorate.api.resp.listener import RespListener
 from quorate.base import databases, steps
 from quorate.base.failure import Failure
 from quorate.base.keyspace import canonical_name
@@ -17,9 +18,6 @@ from quorate.data import feeds
 from quorate.data.session import Session
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.node.indexes.feed_protocol import NOW, POLL_MS, Repeats
-
-if TYPE_CHECKING:
-    from quorate.api.resp.listener import RespListener
 
 AGE_MAX_MS: Final = 60_000
 """An older write appears in the feed only because its key has moved to another replica, so it sends no event."""

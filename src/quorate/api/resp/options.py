@@ -6,12 +6,15 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from quorate.api.arguments import NOT_AN_INTEGER, Convert, integer, integer_option
+from quorate.api.resp import replies
 from quorate.base.byte_scans import DIGITS_MAX, decimal_in, index_of
 from quorate.base.databases import DATABASES
-from quorate.base.errors import CallerError
+from quorate.base.errors import CallerError, Overloaded
 from quorate.base.limits import ATTEMPT_FIRST, ATTEMPT_MAX, ATTEMPT_STEP_MS, REQUEST_TIMEOUT_MAX_MS
 from quorate.base.numbers import number_of
+from quorate.base.ports import Clock
 from quorate.dynamo.quorum.requests import AGE_MAX_MS, AGE_UNKNOWN, FIRST_ATTEMPT
+from quorate.net.age import FrameAge
 
 INTEGER_MAX: Final = (1 << 63) - 1
 CLOCK_MAX_MS: Final = 10**15
@@ -20,6 +23,8 @@ _AT: Final = ord("@")
 TimeLimit = tuple[int, int, int | None]
 """A parsed TIMEOUT: the limit in milliseconds, the client's clock at sending, and the age of a retry or None."""
 _CLAUSE_LENGTHS: Final = {b"IF": 3, b"PUT": 5, b"DEL": 2}
+TOO_LATE: Final = "not done: timed out behind earlier commands for the same key on this connection"
+LATE: Final = replies.error("LATE", "not done: the command arrived after its TIMEOUT")
 NOT_SAID: Final = -1
 NO_LIMIT: Final = (0, NOT_SAID, None)
 
@@ -142,3 +147,26 @@ SCAN_OPTIONS: Final[dict[bytes, Convert]] = {
     b"COUNT": integer_option("COUNT", 1, INTEGER_MAX, beyond="syntax error"),
     b"TYPE": bytes,
 }
+
+
+class Late(Exception):
+    """The command's TIMEOUT passed before it could start."""
+
+
+def time_left(limit: TimeLimit, waited_ms: int, age: FrameAge, clock: Clock) -> int:
+    """Return what is left of a command's time limit (0 means no limit) after it has waited for `waited_ms`.
+
+    If the command carries its send time, the limit counts from then. A client that has given up on a write may have
+    written the key again through another node.
+    """
+    limit_ms, sent_ms, _ = limit
+    if sent_ms != NOT_SAID:
+        limit_ms -= int(age.of(sent_ms, clock.monotonic_ms()))
+        if limit_ms <= 0:
+            raise Late
+        return limit_ms
+    if not limit_ms or not waited_ms:
+        return limit_ms
+    if limit_ms <= waited_ms:
+        raise Overloaded(TOO_LATE)
+    return limit_ms - waited_ms

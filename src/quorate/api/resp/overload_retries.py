@@ -10,17 +10,16 @@ a request with a time limit, because its client may have switched to another nod
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from quorate.api.resp.listener import RespListener
+from quorate.api.resp.pipeline import Pipeline
 from quorate.base.failure import Failure
 from quorate.base.limits import PIPELINE_PATIENCE_MS
 from quorate.dynamo.quorum.requests import GetRequest, PutRequest
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.store import ExpiryRequest, Store
+from quorate.node.store import ExpiryRequest
 from quorate.node.transactions.protocol import Transactions
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 Ask = Callable[[Any, Callable[[Any], None]], None]
 _RETRY_AFTER_MIN_MS: Final = 10
@@ -29,9 +28,10 @@ _RETRY_AFTER_MIN_MS: Final = 10
 class RetryingStore:
     """Wraps the `Store` for one connection, and retries its pipelined requests."""
 
-    def __init__(self, connection: RespConnection, store: Store) -> None:
+    def __init__(self, connection: Pipeline, server: RespListener) -> None:
         self._connection = connection
-        self._store = store
+        self._server = server
+        self._store = server.store
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._store, name)
@@ -64,16 +64,19 @@ class RetryingStore:
         self._store.change_expiry(request, reply)
 
     def _retrying(self, ask: Ask, request: Any, reply: Callable[[Any], None]) -> Callable[[Any], None]:
-        return reply if request.timeout_ms else _Retry(self._connection, ask, request, reply).on_result
+        return reply if request.timeout_ms else _Retry(self._connection, self._server, ask, request, reply).on_result
 
 
 class _Retry:
     """Resends one request until the store accepts it, or `PIPELINE_PATIENCE_MS` has passed."""
 
-    __slots__ = ("_ask", "_connection", "_reply", "_request", "_since_ms")
+    __slots__ = ("_ask", "_connection", "_reply", "_request", "_server", "_since_ms")
 
-    def __init__(self, connection: RespConnection, ask: Ask, request: Any, reply: Callable[[Any], None]) -> None:
+    def __init__(
+        self, connection: Pipeline, server: RespListener, ask: Ask, request: Any, reply: Callable[[Any], None]
+    ) -> None:
         self._connection = connection
+        self._server = server
         self._ask = ask
         self._request = request
         self._reply = reply
@@ -82,7 +85,7 @@ class _Retry:
 
     def on_result(self, result: Any) -> None:
         if type(result) is Failure and result.kind == "overloaded":
-            server = self._connection.server
+            server = self._server
             now_ms = server.clock.monotonic_ms()
             self._since_ms = self._since_ms or now_ms
             if now_ms - self._since_ms < PIPELINE_PATIENCE_MS:

@@ -147,7 +147,7 @@ class RequestParser:
 
     @property
     def repeats(self) -> bool:
-        """True while commands from `put_back` remain to be replayed."""
+        """True while commands from `replay` remain to be replayed."""
         return len(self._again) > 0
 
     @property
@@ -179,7 +179,7 @@ class RequestParser:
             self._data = data
             self._at = 0
 
-    def put_back(self, commands: list[list[bytes]], held_bytes: int) -> None:
+    def replay(self, commands: list[list[bytes]], held_bytes: int) -> None:
         """Have `next` return these commands again, ahead of newer input. `held_bytes` is their total size."""
         assert not self._again, "they are given in the order in which they came"
         self._again = commands[::-1]

@@ -15,9 +15,10 @@ import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar
+from typing import Final, Generic, Protocol, TypeVar
 
 from quorate.api.resp.call import Call
+from quorate.api.resp.connection import RespConnection
 from quorate.base import limits, steps
 from quorate.base.failure import Failure
 from quorate.data.failures import Failed
@@ -26,9 +27,6 @@ from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import queues, strings
 from quorate.dynamo.versions.record_types import Context
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 IN_DOUBT: Final = Failure("unknown", "the write got no answer; if it has taken an element, the node will put it back")
 LEFT: Final = Failure("unavailable", "not done: the client has closed its side of the connection")

@@ -13,12 +13,11 @@ A command is denied before it does anything, so the reply reveals nothing about 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from quorate.api.resp import replies
 from quorate.api.resp.command import Command
-from quorate.api.resp.key_order import NO_KEYS, READS, Ticket
 from quorate.api.resp.options import SCAN_OPTIONS, parse_options, transact_clauses
+from quorate.api.resp.pipeline import READS
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, bucket_of
 from quorate.base import databases
 from quorate.base.errors import CallerError, Forbidden
@@ -27,11 +26,7 @@ from quorate.data.key_patterns import KeyPattern
 from quorate.data.rights import Need, require
 from quorate.node.users.users import NO_ADMIN, Account
 
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
-
 ARGUMENT_BYTES_SHOWN: Final = 128
-ARGUMENTS_SHOWN: Final = 8
 
 
 Buckets = tuple[Need, list[bytes]]
@@ -123,44 +118,46 @@ _ON_DATABASE: Final = {
     "flushdb": Need.WRITE,
 }
 """In databases 1 to 15, these commands need this right to the database's bucket."""
-SHOWN_OF: Final = {"kv.user": 4}
-"""How many arguments the audit log shows of commands whose further arguments are secret."""
 
 
-def check_rights(connection: RespConnection, account: Account, command: Command, arguments: list[bytes]) -> bytes:
-    """The NOPERM reply if `account` may not run this command, or else nothing. Writes a refusal to the audit log.
+def is_known_allowed(account: Account, command: Command, arguments: list[bytes], database: int) -> bool:
+    """The fast path of `check_rights`: true for a command on one key, in a bucket that was allowed before."""
+    if database or not command.on_one_key:
+        return False
+    name = arguments[1]
+    colon = name.find(b":")
+    allowed = account.readable if command.kind == READS else account.writable
+    return colon > 0 and allowed.get(name[:colon], False)
 
-    The number of arguments must be valid. Raises `CallerError` if they are too malformed to name a bucket.
+
+def check_rights(
+    account: Account, command: Command, arguments: list[bytes], database: int, names: list[bytes]
+) -> tuple[str, str] | None:
+    """If a user who is not an admin may not run a command, return the error message and the action for the audit log.
+
+    `names` are the command's keys. Raises `CallerError` if the arguments are too malformed to name a bucket.
     """
-    if command.last_key == 1 and not connection.database:  # Fast path: one key, in a bucket that was allowed before.
-        name = arguments[1]
-        colon = name.find(b":")
-        allowed = account.readable if command.kind == READS else account.writable
-        if colon > 0 and allowed.get(name[:colon]):
-            return b""
-    if account.everything:
-        return b""
     if command.group == "scripting" and not account.rights(False):  # All users share the node's cache of scripts.
         text = f"user '{account.name}' has no right to any bucket, and scripts need one. An admin can grant it with "
-        return _refuse(connection, account, command, f"{text}`quorate user set`", b"")
-    for need, buckets in _needs(connection, command, arguments):
+        return f"{text}`quorate user set`", command.name
+    for need, buckets in _needs(command, arguments, database, names):
         if need is Need.ADMIN or need is Need.ACTION:
             text = f"user '{account.name}'{NO_ADMIN}, and '{command.name}' with these arguments is for admins"
-            return _refuse(connection, account, command, text, b"")
+            return text, command.name
         for bucket in buckets:
             try:
                 require(account, need, bucket)
             except Forbidden as error:
-                return _refuse(connection, account, command, str(error), bucket)
-    return b""
+                shown = bucket[:ARGUMENT_BYTES_SHOWN].decode(errors="backslashreplace")
+                return str(error), f"{command.name} {shown}".rstrip()
+    return None
 
 
-def _needs(connection: RespConnection, command: Command, arguments: list[bytes]) -> list[Buckets]:
-    database = connection.database
+def _needs(command: Command, arguments: list[bytes], database: int, names: list[bytes]) -> list[Buckets]:
     if database and command.name in _ON_DATABASE:
         return [(_ON_DATABASE[command.name], [databases.BUCKETS[database]])]
     if command.first_key:
-        buckets = [split_name(name)[0] for name in command.present_names(connection, arguments)]
+        buckets = [split_name(name)[0] for name in names]
         if command.kind == READS:
             return [(Need.READ, buckets)]
         sources = SOURCES.get(command.name, slice(0))
@@ -174,65 +171,3 @@ def _needs(connection: RespConnection, command: Command, arguments: list[bytes])
     if isinstance(found, list):
         return found
     return [(found, [])] if isinstance(found, Need) else [found]
-
-
-def _refuse(connection: RespConnection, account: Account, command: Command, text: str, bucket: bytes) -> bytes:
-    shown = bucket[:ARGUMENT_BYTES_SHOWN].decode(errors="backslashreplace")
-    connection.server.logins.audit.denied(account.name, connection.address, f"{command.name} {shown}".rstrip())
-    return replies.error("NOPERM", text)
-
-
-def audited(commands: dict[bytes, Command]) -> dict[bytes, Command]:
-    """Wrap the handlers of operators' actions, so that they write to the audit log."""
-    return {name: _logged(command) for name, command in commands.items()}
-
-
-def _logged(command: Command) -> Command:
-    need = NEEDS.get(command.name, Need.ADMIN)
-    if command.first_key or need in (Need.NOTHING, Need.ADMIN) or "pubsub" in command.flags:
-        return command
-
-    def handler(connection: RespConnection, arguments: list[bytes]) -> None:
-        if (need if isinstance(need, Need) else need(arguments)) is Need.ACTION:
-            _act(command, connection, arguments)
-        else:
-            command.handler(connection, arguments)
-
-    return command.handled_by(handler)
-
-
-def _act(command: Command, connection: RespConnection, arguments: list[bytes]) -> None:
-    """Run an operator's action, and log it with its result."""
-    account, address = connection.account, connection.address
-    shown = arguments[: _shown_of(command, connection, arguments)]
-    action = " ".join([argument[:ARGUMENT_BYTES_SHOWN].decode(errors="backslashreplace") for argument in shown])
-
-    def answered(reply: bytes) -> None:
-        result = reply[1:].partition(b"\r\n")[0].decode(errors="replace") if reply.startswith(b"-") else "ok"
-        connection.server.logins.audit.action(account.name, address, action, result)
-
-    try:
-        command.handler(connection, arguments)
-    except CallerError as error:
-        answered(replies.caller_error(error))
-        raise
-    pending = connection.pending[-1]
-    if pending.body is not None:
-        answered(pending.body)
-        return
-    pending.ticket = Ticket(NO_KEYS, [])
-    pending.ticket.answered = answered
-
-
-def _shown_of(command: Command, connection: RespConnection, arguments: list[bytes]) -> int:
-    """Return how many arguments the audit log shows. It hides the value of an unknown setting in CONFIG SET, which may
-    be a password."""
-    if command.name == "kv.user" and not b"".join(arguments[3:4]).startswith(b"{"):
-        return 3  # The next argument is not JSON, so it may be a password.
-    if command.name != "config":
-        return SHOWN_OF.get(command.name, ARGUMENTS_SHOWN)
-    known = connection.server.settings()
-    for at in range(2, min(len(arguments), ARGUMENTS_SHOWN), 2):
-        if arguments[at].decode(errors="replace").lower() not in known:
-            return at + 1
-    return ARGUMENTS_SHOWN

@@ -1,55 +1,91 @@
-"""Assembles the RESP server: the listener, with the table of all commands."""
+"""Assembles the Redis server from the listener, the connections and the table of commands."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from quorate.api.logins import Logins
-from quorate.api.resp.command import CommandTable
+from quorate.api.resp import replies
+from quorate.api.resp.command import Command, CommandTable
 from quorate.api.resp.commands import ALL_COMMANDS, COMMANDS_BEFORE_AUTHENTICATION
 from quorate.api.resp.commands.refused import refusal
+from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
-from quorate.api.resp.rights import audited
-from quorate.api.timeouts import Timeouts
-from quorate.base import limits
-from quorate.base.admission.client_memory import ClientMemory
-from quorate.base.ports import Clock, Scheduler
-from quorate.node.restore.backups import Backups
-from quorate.node.store import Store
+from quorate.api.resp.pipeline import NO_KEYS, Ticket
+from quorate.api.resp.rights import ARGUMENT_BYTES_SHOWN, NEEDS
+from quorate.base.errors import CallerError
+from quorate.data.rights import Need
 
-_COMMANDS: Final = CommandTable(audited(ALL_COMMANDS), COMMANDS_BEFORE_AUTHENTICATION, refusal)
+ARGUMENTS_SHOWN: Final = 8
+SHOWN_OF: Final = {"kv.user": 4}
+"""How many arguments the audit log shows of commands whose further arguments are secret."""
+
+
+def _audited(commands: dict[bytes, Command]) -> dict[bytes, Command]:
+    """Wrap the handlers of operators' actions, so that they write to the audit log."""
+    return {name: _logged(command) for name, command in commands.items()}
+
+
+def _logged(command: Command) -> Command:
+    need = NEEDS.get(command.name, Need.ADMIN)
+    if command.first_key or need in (Need.NOTHING, Need.ADMIN) or "pubsub" in command.flags:
+        return command
+
+    def handler(connection: RespConnection, arguments: list[bytes]) -> None:
+        if (need if isinstance(need, Need) else need(arguments)) is Need.ACTION:
+            _act(command, connection, arguments)
+        else:
+            command.handler(connection, arguments)
+
+    return command.handled_by(handler)
+
+
+def _act(command: Command, connection: RespConnection, arguments: list[bytes]) -> None:
+    """Run an operator's action, and log it with its result."""
+    account, address = connection.account, connection.address
+    shown = arguments[: _shown_of(command, connection, arguments)]
+    action = " ".join([argument[:ARGUMENT_BYTES_SHOWN].decode(errors="backslashreplace") for argument in shown])
+
+    def answered(reply: bytes) -> None:
+        result = reply[1:].partition(b"\r\n")[0].decode(errors="replace") if reply.startswith(b"-") else "ok"
+        connection.server.logins.audit.action(account.name, address, action, result)
+
+    try:
+        command.handler(connection, arguments)
+    except CallerError as error:
+        answered(replies.caller_error(error))
+        raise
+    pending = connection.pending[-1]
+    if pending.body is not None:
+        answered(pending.body)
+        return
+    pending.ticket = Ticket(NO_KEYS, [])
+    pending.ticket.answered = answered
+
+
+def _shown_of(command: Command, connection: RespConnection, arguments: list[bytes]) -> int:
+    """Return how many arguments the audit log shows. It hides the value of an unknown setting in CONFIG SET, which may
+    be a password."""
+    if command.name == "kv.user" and not b"".join(arguments[3:4]).startswith(b"{"):
+        return 3  # The next argument is not JSON, so it may be a password.
+    if command.name != "config":
+        return SHOWN_OF.get(command.name, ARGUMENTS_SHOWN)
+    known = connection.server.settings()
+    for at in range(2, min(len(arguments), ARGUMENTS_SHOWN), 2):
+        if arguments[at].decode(errors="replace").lower() not in known:
+            return at + 1
+    return ARGUMENTS_SHOWN
+
+
+_COMMANDS: Final = CommandTable(_audited(ALL_COMMANDS), COMMANDS_BEFORE_AUTHENTICATION, refusal)
 
 
 class RespServer(RespListener):
-    """`RespListener` describes the arguments."""
+    """The Redis interface of a node. `RespListener` describes the arguments."""
 
-    def __init__(
-        self,
-        store: Store,
-        clock: Clock,
-        scheduler: Scheduler,
-        password: str | None = None,
-        *,
-        value_bytes_max: int = limits.VALUE_BYTES_MAX_DEFAULT,
-        connections_max: int = limits.CLIENT_CONNECTIONS_MAX,
-        timeouts: Timeouts | None = None,
-        backups: Backups | None = None,
-        memory: ClientMemory | None = None,
-        logins: Logins | None = None,
-        first_release_names: bool = False,
-    ) -> None:
-        # No `**options`: mypyc passes them wrongly to the constructor of a compiled base class.
-        super().__init__(
-            _COMMANDS,
-            store,
-            clock,
-            scheduler,
-            password,
-            value_bytes_max=value_bytes_max,
-            connections_max=connections_max,
-            timeouts=timeouts,
-            backups=backups,
-            memory=memory,
-            logins=logins,
-            first_release_names=first_release_names,
-        )
+    def command_table(self) -> CommandTable:
+        return _COMMANDS
+
+    def connect(self) -> RespConnection:
+        """Create the protocol object of a new connection. This is the factory for `loop.create_server`."""
+        self.connections_made += 1
+        return RespConnection(self, self.connections_made, self.commands.before_login)

@@ -8,20 +8,17 @@ As in Redis, a subscriber that falls too far behind is disconnected.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections import deque
+from typing import Final, Protocol
 
 from quorate.api.resp import replies
-from quorate.api.resp.liveness import keep_alive
+from quorate.api.resp.pipeline import PendingReply
 from quorate.api.resp.scan_cursors import CURSOR_CHANNEL
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.data.glob import Glob, compile_glob, literal_prefix, matches
 from quorate.node.users.users import ANY, Account
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
-    from quorate.api.resp.listener import RespListener
 
 CHANNEL: Final = 0
 PATTERN: Final = 1
@@ -46,19 +43,35 @@ def bucket_of(kind: int, name: bytes) -> bytes:
     return split_name(name)[0]
 
 
+class Receiver(Protocol):
+    """The part of `RespConnection` that delivers messages."""
+
+    account: Account
+    resp3: bool
+    pending: deque[PendingReply]
+
+    @property
+    def in_array(self) -> bool: ...
+
+    def waiting_bytes(self) -> int: ...
+
+    def reply(self, body: bytes) -> None: ...
+
+    def drop(self, event: str) -> None: ...
+
+
 class Subscriber:
     """A connection with subscriptions."""
 
     __slots__ = ("_late", "_late_bytes", "connection", "names")
 
-    def __init__(self, connection: RespConnection) -> None:
+    def __init__(self, connection: Receiver) -> None:
         self.connection = connection
         self.names: tuple[dict[bytes, None], ...] = ({}, {}, {})
         """The client's channels, patterns and sharded channels, indexed by kind."""
         self._late: list[bytes] = []
         """Messages that arrived during the reply to EXEC."""
         self._late_bytes = 0
-        keep_alive(connection.transport)
 
     def count(self, kind: int) -> int:
         """Return the number of subscriptions that a confirmation of this kind reports."""
@@ -180,12 +193,6 @@ class Subscriptions:
         pushed = replies.push(encoded)
         allowed = [one for one in subscribers if not about or one.connection.account.reads(about)]
         return sum([one.push(pushed if one.connection.resp3 else encoded) for one in allowed])
-
-
-def publish(server: RespListener, channel: bytes, message: bytes, sharded: bool) -> int:
-    """Send a message to the subscribers on all nodes. Returns the number of those on this node."""
-    server.store.publish(channel, message, sharded)
-    return server.subscriptions.deliver(channel, message, sharded)
 
 
 def _held_bytes(name: bytes) -> int:

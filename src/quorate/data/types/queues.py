@@ -63,7 +63,7 @@ class Popped(NamedTuple):
         key = self.key
         if 0 < self.expiry_ms <= session.now_ms():
             return
-        found = await _look(session, key)
+        found = await session.get(key)
         if self.bucket_epoch not in (None, session.store.transactions().bucket_epoch(key[0])):
             return
         elements.check_type(found, self.kind)
@@ -136,7 +136,7 @@ class Moved(NamedTuple):
 
 async def holds(session: Session, key: Key, kind: bytes) -> bool:
     """True if the key holds a collection of this kind. A blocked client ignores keys of other types."""
-    collection = (await _look(session, key)).collection
+    collection = (await session.get(key)).collection
     return collection is not None and collection.elements[0].name[:1] == kind
 
 
@@ -152,7 +152,7 @@ async def take(
         if kind != LIST:
             entries = await sorted_sets.pop(inside, key, count, last)
             return _of_members(inside, key, kind, last)._replace(entries=entries) if entries else None
-        expiry_ms = (await _look(inside, key)).own_expiry_ms if will_undo else -1
+        expiry_ms = (await inside.get(key)).own_expiry_ms if will_undo else -1
         found = await _end(inside, key, count, last)
         if found:
             await elements.change(inside, key, [Change(REMOVE, element.name) for element in found])
@@ -167,7 +167,7 @@ async def move(session: Session, source: Key, target: Key, from_last: bool, to_l
     found = await _end(session, source, 1, from_last)
     if not found:
         return None
-    taken = _of_list(source, from_last, found, (await _look(session, source)).own_expiry_ms)
+    taken = _of_list(source, from_last, found, (await session.get(source)).own_expiry_ms)
     await lists.move(session, source, target, not from_last, not to_last)
     return Moved(taken, target, (await _end(session, target, 1, to_last))[0].name)
 
@@ -181,11 +181,6 @@ def _of_members(session: Session, key: Key, kind: bytes, last: bool) -> Popped:
 
 def _of_list(key: Key, last: bool, found: Sequence[Element], expiry_ms: int) -> Popped:
     return Popped(key, LIST, last, expiry_ms, [cast(bytes, element.value) for element in found], found)
-
-
-async def _look(session: Session, key: Key) -> GetResult:
-    """Read the key for its type and TTL."""
-    return await session.get(key)
 
 
 async def _end(session: Session, key: Key, count: int, last: bool) -> Sequence[Element]:

@@ -162,7 +162,7 @@ def test_keepttl_keeps_it() -> None:
         (["SET", "k", "v", "EX", "0"], "EX must be from 1"),
         (["SET", "k", "v", "EX", "1", "PX", "1"], "options EX and PX exclude each other"),
         (["SET", "k", "v", "FOO"], "unknown option 'FOO'"),
-        (["SETEX", "k", "-1", "v"], "the lifetime (seconds) must be from 1"),
+        (["SETEX", "k", "-1", "v"], "the TTL (seconds) must be from 1"),
         (["MSET", "a", "1", "b"], "each key needs a value"),
         (["EXPIRE", "k", "10", "NX"], "quorate bucket set default conflicts=none"),
         (["EXPIRE", "k", "soon"], "must be an integer"),

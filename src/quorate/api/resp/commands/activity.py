@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.api.arguments import integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_keys
 from quorate.api.resp.command import ADMIN, READ, Command
+from quorate.api.resp.connection import RespConnection
 from quorate.base.errors import CallerError
 from quorate.node.reports.command_log import ENTRIES_MAX, CommandLog
 from quorate.node.reports.key_summary import summary_of
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 _THRESHOLD: Final = "slowlog-log-slower-than"
 _LENGTH: Final = "slowlog-max-len"

@@ -6,14 +6,13 @@ Documents are JSON in a bulk string, so that a new field breaks no client.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import msgspec
 
 from quorate.api.arguments import Convert, cursor, integer, integer_option, prefix
 from quorate.api.resp import first_release, replies
 from quorate.api.resp.call import Call
 from quorate.api.resp.command import ADMIN, ANY_NUMBER, CONNECTION, READ, Command, direct
+from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
@@ -21,9 +20,6 @@ from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data.tables import protection
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.node.store import KeysPage, KeysRequest
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 _RING_VERSION_MAX = (1 << 63) - 1
 _UNORDERED = b"UNORDERED"

@@ -5,11 +5,12 @@ KV.BACKUP writes to any folder that the node's process may write, so only admins
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.api.arguments import integer
 from quorate.api.resp.command import ADMIN, Command
 from quorate.api.resp.commands import loads
+from quorate.api.resp.connection import RespConnection
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name, split_name, stored_bucket
 from quorate.base.limits import RESTORE_BATCH_RECORDS_MAX
@@ -17,9 +18,6 @@ from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.versions.actor import EPOCH_MASK
 from quorate.node.restore.backups import KEEP_MAX, PAUSE_STAGES, Backups
 from quorate.node.restore.merged_backups import Source
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 PATH_BYTES_MAX: Final = 4_096
 ID_BYTES_MAX: Final = 16

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.api.arguments import Convert, cursor, integer, integer_option
 from quorate.api.bucket_sizes import readable_sizes
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call
 from quorate.api.resp.command import ADMIN, Command
+from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import parse_options
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
@@ -16,9 +17,6 @@ from quorate.base.ranges import COUNT_MAX
 from quorate.data.tables import protection
 from quorate.node.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, SizesPage, SizesRequest
 from quorate.node.store import BucketEpochStep
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 _STEPS: Final[dict[tuple[bytes, int], BucketEpochStep]] = {
     (b"STAGE", 3): "stage",
@@ -88,5 +86,5 @@ def _without_force(arguments: list[bytes], required: int) -> tuple[list[bytes], 
 COMMANDS = [
     Command("kv.sizes", kv_sizes, 1, 7, "A page of the buckets that hold keys, with their sizes", ADMIN, group="kv"),
     Command("kv.drop", kv_drop, 2, 3, "Delete all keys of a bucket", ADMIN, group="kv"),
-    Command("kv.swap", kv_swap, 3, 5, "Stage, swap in or roll back a bucket generation", ADMIN, group="kv"),
+    Command("kv.swap", kv_swap, 3, 5, "Stage, swap in or roll back a bucket epoch", ADMIN, group="kv"),
 ]

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from quorate.api.resp import replies
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.topology import View, node_id
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import slot_of_name
@@ -14,9 +15,6 @@ from quorate.base.limits import SLOTS
 from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import Departed, StagedRing
 from quorate.net.address import split_address
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 Tell = Callable[["RespConnection", View], Any]
 

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.api.resp.command import ADMIN, Command
+from quorate.api.resp.connection import RespConnection
 from quorate.base.errors import CallerError
 from quorate.node.store import Admin
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 PROGRESS_MS: Final = 200.0
 """During a compaction, KV.COMPACT STATUS delays its reply by this long, so that clients can poll in a loop."""

@@ -6,19 +6,17 @@ commands until a valid SELECT arrives.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterable
+from typing import Any, cast
 
 from quorate.api.logins import FREE_FAILURES, Login, Outcome
 from quorate.api.resp import first_release, replies
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import database_number
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.limits import CLIENT_NAME_BYTES_MAX
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 REDIS_VERSION = "7.2.0"
 """The Redis version that the node reports. Clients choose their commands by it."""
@@ -133,7 +131,7 @@ def client(connection: RespConnection, arguments: list[bytes]) -> None:
         case b"INFO" if count == 2:
             connection.reply(replies.bulk(_client_line(connection)))
         case b"LIST" if count == 2:
-            connections = connection.server.connections.values()
+            connections = cast(Iterable[RespConnection], connection.server.connections.values())
             connection.reply(replies.bulk(b"".join([_client_line(other) for other in connections])))
         case b"NO-EVICT" | b"NO-TOUCH" if count == 3:
             connection.reply(replies.OK)
@@ -228,7 +226,7 @@ BEFORE_AUTHENTICATION: list[Command] = [
     Command("hello", hello, 1, ANY_NUMBER, "Choose the protocol version", CONNECTION, group="connection"),
     Command("auth", auth, 2, 3, "Authenticate with a password", CONNECTION, group="connection"),
     Command("quit", quit_, 1, ANY_NUMBER, "Close the connection", CONNECTION, group="connection"),
-    Command("reset", reset, 1, 1, "Return the connection to how it began", CONNECTION, group="connection"),
+    Command("reset", reset, 1, 1, "Reset the connection's state", CONNECTION, group="connection"),
 ]
 ENDING = {
     command.name.upper().encode(): command for command in BEFORE_AUTHENTICATION if command.name in ("quit", "reset")
@@ -241,8 +239,8 @@ HTTP: dict[bytes, Command] = {
 }
 COMMANDS = [
     *BEFORE_AUTHENTICATION,
-    Command("ping", ping, 1, 2, "Is anyone there?", CONNECTION, group="connection"),
-    Command("echo", echo, 2, 2, "Answer the argument", CONNECTION, group="connection"),
+    Command("ping", ping, 1, 2, "Test the connection", CONNECTION, group="connection"),
+    Command("echo", echo, 2, 2, "Return the argument", CONNECTION, group="connection"),
     Command("client", client, 2, ANY_NUMBER, "About client connections", CONNECTION, group="connection"),
     _SELECT,
     Command("readonly", agree, 1, 1, "Accepted; changes nothing", CONNECTION, group="cluster"),

@@ -74,7 +74,7 @@ def _expire(unit_ms: int, absolute: bool) -> DataCommand:
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         key, conditions = call.key(arguments[1]), _conditions(arguments[3:])
-        amount = integer(arguments[2], "the lifetime", -most, most, beyond=invalid_time(arguments[0]))
+        amount = integer(arguments[2], "the TTL", -most, most, beyond=invalid_time(arguments[0]))
         expiry_ms = unit_ms * amount + (0 if absolute else call.now_ms())
         return replies.integer(await expiry.expire_at(call, key, expiry_ms, conditions))
 
@@ -117,10 +117,10 @@ COMMANDS = [
     on_key("pttl", _pttl, 2, 2, "Milliseconds until the value expires", READ, _GROUP),
     on_key("expiretime", _expiretime, 2, 2, "Unix seconds at which the value expires", READ, _GROUP),
     on_key("pexpiretime", _pexpiretime, 2, 2, "Unix milliseconds at which the value expires", READ, _GROUP),
-    on_key("expire", _expire(1000, absolute=False), 3, 5, "Give a value a lifetime in seconds", WRITE, _GROUP),
-    on_key("pexpire", _expire(1, absolute=False), 3, 5, "Give a value a lifetime in milliseconds", WRITE, _GROUP),
-    on_key("expireat", _expire(1000, absolute=True), 3, 5, "Let a value expire at a Unix second", WRITE, _GROUP),
-    on_key("pexpireat", _expire(1, absolute=True), 3, 5, "Let a value expire at a Unix millisecond", WRITE, _GROUP),
-    on_key("persist", persist, 2, 2, "Let a value live for ever", WRITE, _GROUP),
-    on_key("getex", getex, 2, ANY_NUMBER, "The value of a key, whose lifetime is changed", WRITE, "string"),
+    on_key("expire", _expire(1000, absolute=False), 3, 5, "Set a key's TTL in seconds", WRITE, _GROUP),
+    on_key("pexpire", _expire(1, absolute=False), 3, 5, "Set a key's TTL in milliseconds", WRITE, _GROUP),
+    on_key("expireat", _expire(1000, absolute=True), 3, 5, "Set a key's expiry in Unix seconds", WRITE, _GROUP),
+    on_key("pexpireat", _expire(1, absolute=True), 3, 5, "Set a key's expiry in Unix milliseconds", WRITE, _GROUP),
+    on_key("persist", persist, 2, 2, "Remove a key's TTL", WRITE, _GROUP),
+    on_key("getex", getex, 2, ANY_NUMBER, "Get a value, and change its TTL", WRITE, "string"),
 ]

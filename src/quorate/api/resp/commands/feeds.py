@@ -8,22 +8,20 @@ KV.CHANGES bucket [CURSOR c] [LIMIT n] [TIMEOUT ms]
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.api.arguments import Convert, cursor, integer_option
 from quorate.api.resp import replies
 from quorate.api.resp.command import ADMIN, ANY_NUMBER, READ, Command
 from quorate.api.resp.commands.indexes import reply_with_indexes
 from quorate.api.resp.commands.kv import got
+from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, parse_options, time_limit
 from quorate.base.errors import CallerError
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data import feeds
 from quorate.data.session import Options, Session
 from quorate.node.indexes.declarations import feed_change
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 _OPTIONS: Final[dict[bytes, Convert]] = {
     b"CURSOR": cursor,

@@ -32,7 +32,7 @@ async def del_(call: Call, arguments: list[bytes]) -> bytes:
 async def copy(call: Call, arguments: list[bytes]) -> bytes:
     """COPY source destination [DB number] [REPLACE]"""
     options = parse_options(arguments, 3, _COPY_OPTIONS)
-    source, target = map(split_name, _COPY.present_names(call.connection, arguments))
+    source, target = map(split_name, call.connection.key_names(_COPY, arguments))
     return replies.integer(await generic.copy(call, source, target, b"REPLACE" in options))
 
 

@@ -9,7 +9,7 @@ KV.QUERY bucket index [EQ value | [FROM value] [TO value]] [LIMIT n] [REV] [VALU
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -17,6 +17,7 @@ from quorate.api.arguments import Convert, cursor, integer_option
 from quorate.api.resp import replies
 from quorate.api.resp.command import ADMIN, ANY_NUMBER, READ, Command
 from quorate.api.resp.commands.kv import got
+from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -27,9 +28,6 @@ from quorate.data.session import Options, Session
 from quorate.node.indexes.declarations import Index, IndexChange, IndexType
 from quorate.node.indexes.queries import IndexesDocument
 from quorate.node.store import KeysPage
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 _TYPES: Final[dict[bytes, IndexType]] = {b"": "text", b"TEXT": "text", b"NUMBER": "number"}
 _QUERY_OPTIONS: Final[dict[bytes, Convert]] = {

@@ -4,20 +4,18 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate import __version__
 from quorate._platform import peak_memory_bytes, resident_bytes
 from quorate.api.resp import replies
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
 from quorate.api.resp.commands.connection import REDIS_VERSION
+from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.listener import RespListener
 from quorate.base.databases import BUCKETS
 from quorate.node.reports.bucket_sizes import BucketSize
 from quorate.node.users.users import Account
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
-    from quorate.api.resp.listener import RespListener
 
 Fields = dict[str, object]
 
@@ -42,7 +40,9 @@ def _clients(server: RespListener, account: Account) -> Fields:
     return {
         "connected_clients": len(server.connections),
         "maxclients": server.connections_max,
-        "blocked_clients": sum([bool(one.blocked) for one in server.connections.values()]),
+        "blocked_clients": sum(
+            [bool(one.blocked) for one in server.connections.values() if isinstance(one, RespConnection)]
+        ),
     }
 
 

@@ -4,20 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
 from quorate.api.resp.commands.activity import change_settings, log_settings
 from quorate.api.resp.commands.connection import REDIS_VERSION
 from quorate.api.resp.commands.refused import REASONS
+from quorate.api.resp.connection import RespConnection
 from quorate.base.databases import DATABASES
 from quorate.base.errors import CallerError
 from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.data.glob import compile_glob, matches
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 _PATTERN_BYTES_MAX = 256
 _PATTERNS_MAX = 64
@@ -63,8 +61,6 @@ def _listed(names: list[str], options: list[str]) -> list[str]:
         case []:
             return names
         case ["filterby", "pattern", pattern] if len(pattern) <= _PATTERN_BYTES_MAX:
-            if len(pattern) > _PATTERN_BYTES_MAX:
-                raise CallerError(f"a pattern has at most {_PATTERN_BYTES_MAX} bytes")
             glob = compile_glob(pattern.encode("latin-1"))
             return [name for name in names if matches(glob, name.encode())]
         case _:

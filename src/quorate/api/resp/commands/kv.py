@@ -17,15 +17,17 @@ context`. If the condition fails, the reply is that of KV.GET, so the client can
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
 from quorate.api.arguments import Convert, content_type, integer_option, operation_id
 from quorate.api.resp import first_release, replies
+from quorate.api.resp.call import session_for
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, direct
+from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, TimeLimit, flag, parse_options, time_limit
-from quorate.api.resp.pending_replies import PendingReply
+from quorate.api.resp.pipeline import PendingReply
 from quorate.api.resp.replies import bulk_header
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -35,7 +37,6 @@ from quorate.base.ranges import COUNT_MAX
 from quorate.data import paged_reads, typed_puts
 from quorate.data.keys import condition_of_context
 from quorate.data.lifetimes import expiring_at, follows_bucket
-from quorate.data.session import Session
 from quorate.data.typed_values import is_typed, siblings_of
 from quorate.dynamo.quorum.requests import AGE_MAX_MS, AGE_UNKNOWN, GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import TTL_S_MAX
@@ -43,14 +44,6 @@ from quorate.dynamo.versions.record import Context, Sibling
 from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_PRESENT, IF_UNCHANGED
 from quorate.node.retries.operations import AGE_ASSUMED
 from quorate.node.versions.context_tokens import context_token, decode_context
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
-
-
-def session_for(pending: PendingReply) -> Session:
-    """Return a session without a check of rights, for a command that has passed that check already."""
-    return Session(pending.connection.server.database)
 
 
 class PendingKvGet(PendingReply):

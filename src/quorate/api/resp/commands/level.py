@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from quorate.api.resp.command import ADMIN, Command
+from quorate.api.resp.connection import RespConnection
 from quorate.base.errors import CallerError
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 
 def kv_level(connection: RespConnection, arguments: list[bytes]) -> None:

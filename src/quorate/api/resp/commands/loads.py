@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
 from quorate.api.arguments import content_type, integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call
+from quorate.api.resp.connection import RespConnection
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name, check_key, stored_bucket
@@ -26,9 +25,6 @@ from quorate.node.restore.loaded_rows import (
     decode_rows,
 )
 from quorate.node.store import Admin
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 
 def store_rows(connection: RespConnection, arguments: list[bytes]) -> None:

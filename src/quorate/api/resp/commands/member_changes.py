@@ -8,17 +8,15 @@ This module checks only the size and form of a change's JSON. The store decides 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from quorate.api.resp.command import ADMIN, Command
+from quorate.api.resp.connection import RespConnection
 from quorate.base.errors import CallerError
 from quorate.base.limits import KIB, MEMBERS_MAX
 from quorate.node.store import NO_REMEDY, MembershipChange, Remedy
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 NAME_BYTES_MAX: Final = 256
 """Maximum length of a member's name or id."""
@@ -108,10 +106,10 @@ def _check_name(name: str, what: str) -> None:
 
 
 COMMANDS = [
-    Command("kv.plan", kv_plan, 2, 2, "What a change of membership would do, without doing it", ADMIN, group="kv"),
+    Command("kv.plan", kv_plan, 2, 2, "Preview a change of membership", ADMIN, group="kv"),
     Command("kv.commit", kv_commit, 3, 3, "Begin a change of membership that was planned", ADMIN, group="kv"),
-    Command("kv.abort", kv_abort, 1, 1, "Take the change of membership under way back", ADMIN, group="kv"),
-    Command("kv.force", kv_force, 2, 5, "Go on without members that are lost for good", ADMIN, group="kv"),
-    Command("kv.transfers", kv_transfers, 1, 1, "The change of membership that is under way", ADMIN, group="kv"),
-    Command("kv.members", kv_members, 1, 1, "Who belongs to the cluster, and who would like to", ADMIN, group="kv"),
+    Command("kv.abort", kv_abort, 1, 1, "Abort the current change of membership", ADMIN, group="kv"),
+    Command("kv.force", kv_force, 2, 5, "Remove members that are permanently lost", ADMIN, group="kv"),
+    Command("kv.transfers", kv_transfers, 1, 1, "Show the progress of a change of membership", ADMIN, group="kv"),
+    Command("kv.members", kv_members, 1, 1, "List members and nodes that are waiting to join", ADMIN, group="kv"),
 ]

@@ -6,23 +6,20 @@ rights. Transactions and scripts use the general forms in `strings` and `hashes`
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final, cast
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import repeat_if_unprepared
-from quorate.api.resp.pending_replies import PendingReply
+from quorate.api.resp.command import Handler
+from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.pipeline import PendingReply
 from quorate.base.failure import Failure
 from quorate.data.lifetimes import BUCKET
 from quorate.data.types.counters import addition
 from quorate.data.types.elements import WRONG_TYPE
 from quorate.data.types.hashes import assignment
-from quorate.data.types.strings import latest
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.node.crdt.changes import ADDED
-
-if TYPE_CHECKING:
-    from quorate.api.resp.command import Handler
-    from quorate.api.resp.connection import RespConnection
 
 _UNITS_MS: Final = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
 _DIGITS_MAX: Final = 9
@@ -40,9 +37,11 @@ class PendingGet(PendingReply):
             self.fill(b"$%d\r\n%b\r\n" % (len(value), value))
         elif result.collection is not None:
             self.fill(replies.failure(WRONG_TYPE))
+        elif not siblings:
+            self.fill(replies.null(self.resp3))
         else:
-            sibling = latest(self.connection.server.store, siblings)
-            self.fill(replies.null(self.resp3) if sibling is None else replies.bulk(sibling.value))
+            cast(RespConnection, self.connection).server.store.count("resp_get_conflict")
+            self.fill(replies.bulk(siblings[-1].value))
 
 
 class PendingSet(PendingReply):
@@ -52,7 +51,7 @@ class PendingSet(PendingReply):
         if isinstance(result, PutResult):
             self.fill(replies.OK)
         else:
-            repeat_if_unprepared(self.connection, self.request, result, self.on_last_result)
+            repeat_if_unprepared(self, self.request, result, self.on_last_result)
 
     def on_last_result(self, result: PutResult | Failure) -> None:
         self.fill(replies.OK if isinstance(result, PutResult) else replies.failure(result))
@@ -70,7 +69,7 @@ class PendingChange(PendingReply):
         if isinstance(result, PutResult):
             self.on_last_result(result)
         else:
-            repeat_if_unprepared(self.connection, self.request, result, self.on_last_result)
+            repeat_if_unprepared(self, self.request, result, self.on_last_result)
 
     def on_last_result(self, result: PutResult | Failure) -> None:
         if not isinstance(result, PutResult):

@@ -8,18 +8,17 @@ PUBLISH waits for the earlier writes of its connection, so a subscriber that rea
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, Command, Handler
 from quorate.api.resp.commands.connection import ENDING, HTTP
+from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.liveness import keep_alive
 from quorate.api.resp.notifications import begin_notifications
-from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, Subscriber, check_channel, publish, readable
+from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, Subscriber, check_channel, readable
 from quorate.base.errors import CallerError
 from quorate.data.glob import compile_glob, matches
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 _GROUP: Final = "pubsub"
 _PUBLISHING: Final = ("pubsub", "loading", "stale", "fast")
@@ -30,7 +29,7 @@ _PATTERN_BYTES_MAX: Final = 1024
 def _publish(sharded: bool, connection: RespConnection, arguments: list[bytes]) -> None:
     _, channel, message = arguments
     check_channel(channel)
-    connection.reply(replies.integer(publish(connection.server, channel, message, sharded)))
+    connection.reply(replies.integer(connection.server.publish(channel, message, sharded)))
 
 
 def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) -> None:
@@ -41,6 +40,8 @@ def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) ->
     for name in arguments[1:]:
         subscriptions.add(subscriber, kind, name)
         confirmations.append(form % (replies.bulk(name), subscriber.count(kind)))
+    if connection.subscriber is None:
+        keep_alive(connection.transport)
     connection.subscriber = subscriber
     begin_notifications(connection.server)
     if not connection.resp3:
@@ -110,14 +111,12 @@ def _command(name: str, handler: Handler, least: int, most: int, summary: str, f
 
 
 _SUBSCRIPTIONS: Final = [
-    _command(
-        "subscribe", partial(_subscribe, CHANNEL), 2, ANY_NUMBER, "Receive the messages of channels", _SUBSCRIBING
-    ),
-    _command("psubscribe", partial(_subscribe, PATTERN), 2, ANY_NUMBER, "The same by patterns", _SUBSCRIBING),
-    _command("ssubscribe", partial(_subscribe, SHARDED), 2, ANY_NUMBER, "The same of sharded channels", _SUBSCRIBING),
+    _command("subscribe", partial(_subscribe, CHANNEL), 2, ANY_NUMBER, "Subscribe to channels", _SUBSCRIBING),
+    _command("psubscribe", partial(_subscribe, PATTERN), 2, ANY_NUMBER, "Subscribe to patterns", _SUBSCRIBING),
+    _command("ssubscribe", partial(_subscribe, SHARDED), 2, ANY_NUMBER, "Subscribe to sharded channels", _SUBSCRIBING),
     _command("unsubscribe", partial(_unsubscribe, CHANNEL), 1, ANY_NUMBER, "End subscriptions", _SUBSCRIBING),
-    _command("punsubscribe", partial(_unsubscribe, PATTERN), 1, ANY_NUMBER, "The same by patterns", _SUBSCRIBING),
-    _command("sunsubscribe", partial(_unsubscribe, SHARDED), 1, ANY_NUMBER, "The same of sharded ones", _SUBSCRIBING),
+    _command("punsubscribe", partial(_unsubscribe, PATTERN), 1, ANY_NUMBER, "Unsubscribe from patterns", _SUBSCRIBING),
+    _command("sunsubscribe", partial(_unsubscribe, SHARDED), 1, ANY_NUMBER, "End sharded subscriptions", _SUBSCRIBING),
 ]
 _ALLOWED: Final = "while it is subscribed, a RESP2 connection only executes (P|S)SUBSCRIBE, (P|S)UNSUBSCRIBE, PING, \
 QUIT and RESET"
@@ -130,6 +129,6 @@ _WHILE_SUBSCRIBED: Final[dict[bytes, Command]] = {
 COMMANDS = [
     *_SUBSCRIPTIONS,
     _command("publish", partial(_publish, False), 3, 3, "Send a message to the subscribers of a channel", _PUBLISHING),
-    _command("spublish", partial(_publish, True), 3, 3, "The same for a sharded channel", _PUBLISHING),
+    _command("spublish", partial(_publish, True), 3, 3, "Publish to a sharded channel", _PUBLISHING),
     _command("pubsub", _pubsub, 2, ANY_NUMBER, "Subscriptions on this node", ()),
 ]

@@ -9,20 +9,19 @@ the keys in it. FROM (inclusive) and TO (exclusive) bound the part of the name a
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.api.arguments import Convert, cursor, integer_option, prefix
 from quorate.api.resp import replies
+from quorate.api.resp.call import session_for
 from quorate.api.resp.command import ANY_NUMBER, READ, Command
-from quorate.api.resp.commands.kv import got, session_for
+from quorate.api.resp.commands.kv import got
+from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
 from quorate.base.keyspace import canonical_name, check_tag
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data import paged_reads
 from quorate.node.store import KeysPage, KeysRequest
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 
 def kv_range(connection: RespConnection, arguments: list[bytes]) -> None:

@@ -5,11 +5,12 @@ A script is the body of a transaction (`data.transactions`). It may run several 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
+from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import integer_amount
 from quorate.api.resp.pops import until_known
 from quorate.api.resp.scripting.calls import ScriptCalls
@@ -18,9 +19,6 @@ from quorate.base.errors import CallerError
 from quorate.data.keys import require_no_conflicts
 from quorate.data.transactions.lookahead import Lookahead
 from quorate.data.transactions.runner import INTERLEAVED
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 _GROUP: Final = "scripting"
 _MISSING: Final = replies.error("NOSCRIPT", "No matching script. Please use EVAL.")

@@ -78,13 +78,13 @@ async def setnx(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def setex(call: Call, arguments: list[bytes]) -> bytes:
-    ttl_s = integer(arguments[2], "the lifetime (seconds)", 1, TTL_S_MAX, beyond=invalid_time(b"setex"))
+    ttl_s = integer(arguments[2], "the TTL (seconds)", 1, TTL_S_MAX, beyond=invalid_time(b"setex"))
     await strings.put(call, call.key(arguments[1]), arguments[3], 1000 * ttl_s)
     return replies.OK
 
 
 async def psetex(call: Call, arguments: list[bytes]) -> bytes:
-    ttl_ms = integer(arguments[2], "the lifetime (ms)", 1, TTL_MS_MAX, beyond=invalid_time(b"psetex"))
+    ttl_ms = integer(arguments[2], "the TTL (ms)", 1, TTL_MS_MAX, beyond=invalid_time(b"psetex"))
     await strings.put(call, call.key(arguments[1]), arguments[3], ttl_ms)
     return replies.OK
 
@@ -146,8 +146,8 @@ COMMANDS = [
     on_key("set", set_, 3, ANY_NUMBER, "Set a key", WRITE, _GROUP).handled_by(plain.set_or(handler_of(set_))),
     on_key("setnx", setnx, 3, 3, "Set a key if it does not exist", WRITE, _GROUP),
     on_key("getset", getset, 3, 3, "Set a key and answer its old value", WRITE, _GROUP),
-    on_key("setex", setex, 4, 4, "Set a key with a lifetime in seconds", WRITE, _GROUP),
-    on_key("psetex", psetex, 4, 4, "Set a key with a lifetime in milliseconds", WRITE, _GROUP),
+    on_key("setex", setex, 4, 4, "Set a key with a TTL in seconds", WRITE, _GROUP),
+    on_key("psetex", psetex, 4, 4, "Set a key with a TTL in milliseconds", WRITE, _GROUP),
     on_keys("mset", mset, 3, ANY_NUMBER, "Set several keys, each by itself", WRITE, _GROUP, (1, -1, 2)),
     on_keys("msetnx", msetnx, 3, ANY_NUMBER, "Set keys if none of them exists", WRITE, _GROUP, (1, -1, 2)),
     on_key("delex", delex, 2, 4, "Delete a key if its value is this one", WRITE, _GROUP),

@@ -11,20 +11,18 @@ Clients often pipeline a whole transaction. So after a refused MULTI, commands a
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.api.resp import replies
 from quorate.api.resp.batches import run_batch
 from quorate.api.resp.call import Call, handler_of
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, NOT_IN_TRANSACTIONS, Command, Handler
 from quorate.api.resp.commands.connection import ENDING, HTTP
+from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.queued_commands import Transaction
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.data.transactions.runner import watch
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 _GROUP: Final = "transactions"
 

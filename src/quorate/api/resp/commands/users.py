@@ -9,18 +9,16 @@ The command line sends passwords as hashes, so no node sees a password until its
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from quorate.api.resp import replies
 from quorate.api.resp.command import ADMIN, ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.connection import RespConnection
 from quorate.base.errors import CallerError
 from quorate.node.users.access_keys import access_key
 from quorate.node.users.users import PasswordHash, UserChange, users_document
-
-if TYPE_CHECKING:
-    from quorate.api.resp.connection import RespConnection
 
 CHANGE_BYTES_MAX: Final = 16 * 1024
 _decode_change: Final = msgspec.json.Decoder(UserChange).decode

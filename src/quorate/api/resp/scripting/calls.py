@@ -9,7 +9,7 @@ from typing import Final
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, execute
 from quorate.api.resp.options import database_number
-from quorate.api.resp.subscriptions import check_channel, publish
+from quorate.api.resp.subscriptions import check_channel
 from quorate.base import limits, steps
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
@@ -96,7 +96,7 @@ class ScriptCalls:
             return replies.error("ERR", "Write commands are not allowed from read-only scripts.")
         if name in _PUBLISHING:
             return self._publish(arguments[1], arguments[2], name == b"SPUBLISH")
-        names = command.present_names(call.connection, arguments) if command.first_key else []
+        names = call.connection.key_names(command, arguments)
         session = self._lookahead.session_for(call, [split_name(one) for one in names])
         return _AGAIN if session is None else execute(session, command, arguments)
 
@@ -108,7 +108,7 @@ class ScriptCalls:
         self._published_bytes += len(channel) + len(message)
         if self._published_bytes > SCRIPT_DATA_BYTES_MAX:
             raise CallerError(f"a script publishes at most {SCRIPT_DATA_BYTES_MAX // MIB} MiB")
-        workspace.after_commit.append(partial(publish, server, channel, message, sharded))
+        workspace.after_commit.append(partial(server.publish, channel, message, sharded))
         return replies.integer(server.subscriptions.count(channel, sharded))
 
 

@@ -1,32 +1,31 @@
-"""The order of one connection's commands on the same key.
+"""Keeps the commands of one connection in order, although they run concurrently.
 
-Redis executes the commands of a connection one after the other. Here they run at the same time, and many take several
-steps: DEL reads the key and then writes it. So a command waits for every earlier one that names a key in common, unless
-both only read, or both add different members to a collection.
+**Replies.** RESP has no request ids, so replies must leave in the order of their commands. Each command appends a
+`PendingReply` to its connection's queue, and fills it when the store answers.
 
-Each key that several commands want has a lane. A command enters the lanes of all its keys when it arrives, and runs
-when it is at the front of each. Commands enter all lanes in the order of their arrival, so no two wait for each other.
-Most commands are alone on their key, and need no lane.
+**Keys.** A command waits for every earlier one that names the same key, unless both only read, or both change different
+members. A key that several commands use has a *lane*. A command enters the lanes of all its keys on arrival, and runs
+when it is at the front of each, so no two commands can wait for each other.
 
-When plain SETs of one user wait behind each other, only the last of them runs: it replaces what the others would have
-put, and nothing reads between them. So many SETs of one key take no longer than two.
-
-Rejected:
-- to stop at the first command that has to wait: a pipeline of SET and EXPIRE over many keys would wait at each;
-- to run plain SETs at the same time: an overloaded node refuses the first, takes the second, and the first is then
-  coordinated by another node, where it replaces the second.
+Of consecutive plain SETs that wait for a key, only the last runs. They cannot run concurrently instead, because an
+overloaded node could send the first to another coordinator, where it would overwrite the second.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final, TypeVar
 
+from quorate.api.resp import replies
+from quorate.base import limits
+from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
+from quorate.node.reports.command_log import Usage
+from quorate.node.store import Admin
 from quorate.node.users.users import NOTHING
 
-if TYPE_CHECKING:
-    from quorate.api.resp.pending_replies import PendingReply
+Result = TypeVar("Result")
 
 NO_KEYS: Final = 0
 READS: Final = 1
@@ -207,3 +206,136 @@ class KeyOrder:
                 start()
         finally:
             self._starting = False
+
+
+class PendingReply:
+    """One command's place in its connection's queue of replies. It is filled exactly once."""
+
+    __slots__ = (
+        "arguments",
+        "body",
+        "connection",
+        "held_bytes",
+        "key",
+        "kind",
+        "resp3",
+        "started_ms",
+        "ticket",
+        "usage",
+    )
+
+    def __init__(self, connection: Pipeline, resp3: bool, held_bytes: int = 0) -> None:
+        self.connection = connection
+        self.resp3 = resp3
+        """The protocol version when the command was read. A later HELLO must not change this reply."""
+        self.held_bytes = held_bytes
+        """This command's share of its connection's `held_bytes`, until the reply takes its place."""
+        self.body: bytes | None = None
+        """The encoded reply, or None while the command runs."""
+        self.key: bytes | None = None
+        """The key under which this command is listed in `KeyOrder.alone`, if any."""
+        self.kind = 0
+        self.ticket: Ticket | None = None
+        """The command's entry in the lanes of its keys, if other commands may be waiting for it."""
+        self.usage: Usage | None = None
+        """The statistics to update when the command ends."""
+        self.arguments: list[bytes] | None = None
+        self.started_ms = 0.0
+        connection.in_flight += 1
+
+    def hold(self, size: int) -> None:
+        """Charge `size` more bytes to the connection, until the reply is filled."""
+        if self.body is None:
+            self.held_bytes += size
+            self.connection.held_bytes += size
+            self.connection.count_growth()
+
+    def fill(self, body: bytes) -> None:
+        """Set the reply. It is sent at the end of this iteration of the event loop, or once all earlier ones are
+        filled."""
+        assert self.body is None, "a command is answered once"
+        self.body = body
+        connection = self.connection
+        connection.held_bytes += len(body) - self.held_bytes
+        connection.in_flight -= 1
+        if not connection.flush_due:
+            connection.on_first_reply()
+        if self.usage is not None and self.arguments is not None:
+            connection.measure(self.usage, self.arguments, self.started_ms, body)
+            self.arguments = None
+        if self.key is not None:
+            connection.key_order.alone.pop(self.key, None)
+        elif self.ticket is not None:
+            connection.finish(self.ticket, body)
+
+    def tell(self, result: Admin | Failure) -> None:
+        """Reply with the result of an admin request: its JSON document, or the failure."""
+        self.fill(replies.failure(result) if isinstance(result, Failure) else replies.json(result.document))
+
+    def unless_failed(self, then: Callable[[Result], None]) -> Callable[[Result | Failure], None]:
+        """Return a callback for the store that passes a result to `then`, and replies with the error if there is
+        one."""
+
+        def on_result(result: Result | Failure) -> None:
+            if isinstance(result, Failure):
+                self.fill(replies.failure(result))
+                return
+            try:
+                then(result)
+            except CallerError as error:
+                self.fill(replies.caller_error(error))
+
+        return on_result
+
+
+class Pipeline:
+    """The unanswered commands of one connection. `RespConnection` implements the methods that need its socket."""
+
+    def __init__(self) -> None:
+        self.pending: deque[PendingReply] = deque()  # The replies that have not been written yet, oldest first.
+        self.key_order = KeyOrder()
+        self.runs_alone = False  # True while later commands must wait, during a login or a command on all keys.
+        self.in_flight = 0  # How many requests to the store the running commands may have in flight.
+        self.in_flight_max = limits.PIPELINE_REQUESTS_MAX  # Reduced for a while after the node was overloaded.
+        self.held_bytes = 0
+        self.flush_due = False
+
+    def finish(self, ticket: Ticket, body: bytes) -> None:
+        """Release a finished command's keys and memory, and start the commands that waited for it."""
+        self.held_bytes -= ticket.held_bytes
+        self.in_flight -= ticket.more_requests
+        if ticket.place is not None:
+            ticket.place.body = body
+        replaced = ticket.replaced
+        while replaced is not None:
+            assert replaced.place is not None, "it has waited"
+            self.held_bytes -= replaced.held_bytes
+            self.in_flight += 1  # `fill` decrements this, but the replaced command was never counted.
+            replaced.place.fill(body)
+            replaced = replaced.replaced
+        self.key_order.leave(ticket)
+        if ticket.runs_alone:
+            self.runs_alone = False
+        if ticket.answered is not None:
+            ticket.answered(body)
+
+    def slow_down(self) -> None:
+        """Halve the number of requests in flight, because the node is overloaded."""
+        self.in_flight_max = max(limits.PIPELINE_REQUESTS_MIN, self.in_flight_max // 2)
+
+    @property
+    def open(self) -> bool:
+        raise NotImplementedError
+
+    @property
+    def pipelined(self) -> bool:
+        raise NotImplementedError
+
+    def on_first_reply(self) -> None:
+        raise NotImplementedError
+
+    def measure(self, usage: Usage, arguments: list[bytes], started_ms: float, body: bytes) -> None:
+        raise NotImplementedError
+
+    def count_growth(self) -> None:
+        raise NotImplementedError
