@@ -1,8 +1,11 @@
 """Answers HTTP requests that have the header `X-Amz-Target`, and runs the upkeep of tables.
 
-A cluster without a password accepts any credentials, but like the other routes only under its own host names. With a
-password, a request must be signed with a user's access key (`node.users.access_keys`). The key's id cannot be guessed,
-and is checked before the body is read.
+With a password, a request must be signed with a user's access key (`node.users.access_keys`). The key's id cannot be
+guessed, and is checked before the body is read. Only the dashboard sends no signature: the HTTP server logs it in.
+
+Without a password, any credentials are accepted, and so is any host name, such as that of a Compose service. The check
+of host names protects against web pages (`api.http.guard`), and browsers send `Origin` with every POST. So only
+requests with that header are checked.
 """
 
 from __future__ import annotations
@@ -47,6 +50,7 @@ _PROBLEMS: Final = {400: "SerializationException", 413: "RequestEntityTooLarge",
 """The DynamoDB error for the status of an HTTP problem. Any other status becomes `AccessDeniedException`."""
 _READS: Final = ("GetItem", "GetItems", "Query", "Scan", "GetRecords")
 """Suffixes of the operations that only read, and can have large replies."""
+_UNSIGNED: Final = Signature("", "", "us-east-1", "", "")
 _THROTTLED: Final = error_reply(TableError("ThrottlingException", http.NO_ROOM))
 log = logging.getLogger("quorate.dynamodb")
 
@@ -100,12 +104,16 @@ class Endpoint:
             log.exception("the upkeep of tables has failed; this is a bug")
         self._keeps_up = False
 
-    async def answer(self, connection: HttpConnection, request: web.BaseRequest, request_id: str) -> web.StreamResponse:
-        """Answer a request that aiohttp has parsed. The caller then releases the memory that the connection has
-        reserved."""
+    async def answer(
+        self, connection: HttpConnection, request: web.BaseRequest, request_id: str, login: Login | None
+    ) -> web.StreamResponse:
+        """Answer a request that aiohttp has parsed. `login` is the user of a page that has logged in without signing.
+
+        The caller then releases the memory that the connection has reserved.
+        """
         server, headers = self._server, request.headers
         try:
-            caller = self._caller(connection, headers)
+            caller = self._caller(connection, headers, login)
             call = http.Call(server, connection, request, request_id, {}, Need.NOTHING, caller.login)
             status, body = await self._reply_to(call, caller)
         except (TableError, Problem) as error:
@@ -159,15 +167,17 @@ class Endpoint:
         else:
             steps.run(operation, send)
 
-    def _caller(self, connection: HttpConnection, headers: MultiMapping[str]) -> _Caller:
+    def _caller(self, connection: HttpConnection, headers: MultiMapping[str], login: Login | None = None) -> _Caller:
         """Identify the caller from the headers, before the body is read. Raises `TableError` or `Problem`."""
         server, host = self._server, headers.get("Host", "")
         server.check_certificate(connection)
         server.guard.check_origin(headers.get("Origin"), host)
+        if login is not None:
+            return _Caller(login, _UNSIGNED, "")
         signature, login, secret = signature_in(headers.get("Authorization", "")), server.logins.initial, ""
         if login is None:
             login, secret = self._login(signature, connection)
-        else:
+        elif not host or "Origin" in headers:
             server.guard.check_host(host)
         return _Caller(login, signature, secret)
 

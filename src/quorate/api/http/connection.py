@@ -318,7 +318,7 @@ class DynamoDbEndpoint(Protocol):
     """The interface of `api.dynamodb.endpoint.Endpoint`, which is imported only when it is needed."""
 
     async def answer(
-        self, connection: HttpConnection, request: web.BaseRequest, request_id: str
+        self, connection: HttpConnection, request: web.BaseRequest, request_id: str, login: Login | None
     ) -> web.StreamResponse: ...
 
     def answer_directly(self, connection: HttpConnection, headers: MultiMapping[str], body: bytes) -> None: ...

@@ -27,7 +27,7 @@ _HEAD: Final = re.compile(rb"POST / HTTP/1\.1\r\n(?:[A-Za-z0-9-]++: [ -~]*+\r\n)
 _FIELD: Final = re.compile(r"([^:]++): ++([^\r]*+)\r\n")
 _LENGTH: Final = re.compile(r"[1-9][0-9]{0,5}")
 _NEEDED: Final = frozenset(("host", "x-amz-target", "content-length"))
-_UNUSUAL: Final = frozenset(("transfer-encoding", "content-encoding", "expect", "upgrade", "x-request-id"))
+_UNUSUAL: Final = frozenset(("transfer-encoding", "content-encoding", "expect", "upgrade", "x-request-id", "origin"))
 
 
 class Head(NamedTuple):

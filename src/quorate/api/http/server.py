@@ -173,8 +173,11 @@ class HttpServer(ServerState, web.Server):
         heads.check_size(request)
         headers = request.headers
         if request.method == "POST" and "X-Amz-Target" in headers and (endpoint := self.dynamodb()):
+            # The dashboard cannot sign its requests, so it logs in as it does for every other route.
+            is_from_page = "Origin" in headers and not headers.get("Authorization", "").startswith("AWS")
+            user = await self._let_in(connection, request) if is_from_page else None
             try:
-                return await endpoint.answer(connection, request, request_id)
+                return await endpoint.answer(connection, request, request_id, user)
             finally:
                 connection.release()
         # Use the raw path, because `request.path` is already percent-decoded.

@@ -12,6 +12,7 @@ from quorate.api.dynamodb import service
 from quorate.api.http.direct import head_of
 from quorate.base import steps
 from tests.unit.http_session import Session, run
+from tests.unit.user_examples import SHOP, basic
 
 AUTHORIZATION = "AWS4-HMAC-SHA256 Credential=a/20260101/eu/dynamodb/aws4_request, SignedHeaders=host, Signature=0"
 
@@ -101,10 +102,49 @@ def test_a_server_that_closes_first_answers_the_running_request(held: list[Any])
     run(story)
 
 
-def test_a_foreign_host_and_a_body_that_stops_end_the_connection(held: list[Any]) -> None:
+@pytest.mark.parametrize(
+    ("host", "more", "status"),
+    [
+        ("dynamodb:7501", "", b"200"),
+        ("host.docker.internal:7501", "X-Request-Id: 1\r\n", b"200"),
+        ("example.org", "Origin: http://example.org\r\n", b"421"),
+        ("localhost", "Origin: http://example.org\r\n", b"403"),
+        ("localhost", "Origin: null\r\n", b"403"),
+        ("localhost", "Origin: http://localhost\r\n", b"200"),
+    ],
+)
+def test_only_a_web_page_needs_a_known_host_name(held: list[Any], host: str, more: str, status: bytes) -> None:
+    async def story(http: Session) -> None:
+        reader, _ = await http.raw(request(more=more, host=host))
+        assert (await reply(reader))[0][b""].split()[1] == status
+
+    run(story)
+
+
+def test_a_page_of_this_node_logs_in_instead_of_signing(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def respond(call: Any, target: str, body: bytes) -> service.Reply:
+        return service.Reply(200, {"user": call.session.account.name})
+
+    async def story(http: Session) -> None:
+        async def post(**headers: str) -> Any:
+            return await http.ask("POST", "/", b"{}", {"Host": "localhost", "X-Amz-Target": "T.Echo", **headers})
+
+        http.server.logins.renew({"shop": SHOP})
+        own, user = {"Origin": "http://localhost"}, {"Authorization": basic("shop")}
+        assert (await post(**own, **user)).json() == {"user": "shop"}
+        assert (await post(**own)).status == 401
+        assert (await post(**own, Authorization="Bearer wrong")).status == 401
+        assert (await post(Origin="http://example.org", **user)).status == 403
+        assert (await post(**user)).status == 400
+
+    monkeypatch.setattr(service, "respond", respond)
+    run(story, password="sesame")
+
+
+def test_a_foreign_page_and_a_body_that_stops_end_the_connection(held: list[Any]) -> None:
     async def story(http: Session) -> None:
         slow, _ = await http.raw(request()[:-1])
-        foreign, _ = await http.raw(request(host="example.org"))
+        foreign, _ = await http.raw(request(host="example.org", more="Origin: http://example.org\r\n"))
         assert b" 421 " in await foreign.read()
         http.pass_time(3_600)
         assert await slow.read() == b""
