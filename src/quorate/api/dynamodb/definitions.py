@@ -13,7 +13,7 @@ from quorate.api.dynamodb.call import Document
 from quorate.api.dynamodb.shapes import violation, violations
 from quorate.data.tables import limits
 from quorate.data.tables.errors import TableError, invalid, invalid_parameter, not_found, unsupported
-from quorate.data.tables.table import Attribute, Index, KeySchema, Stream, Table
+from quorate.data.tables.table import CREATING_UNTIL, Attribute, Index, KeySchema, Stream, Table
 
 ON_DEMAND: Final = "PAY_PER_REQUEST"
 ON_DEMAND_SINCE: Final = "OnDemandSinceMs"
@@ -108,7 +108,7 @@ def changed_table(table: Table, request: Document, now_ms: int) -> Table:
     table = replace(table, settings=settings, protected=request.get("DeletionProtectionEnabled", table.protected))
     _check_index_updates(updates)
     for update in updates:
-        table = _with_index_update(table, update, _definitions(request.get("AttributeDefinitions", ())))
+        table = _with_index_update(table, update, _definitions(request.get("AttributeDefinitions", ())), now_ms)
     if settings["BillingMode"] == ON_DEMAND:
         indexes = [replace(one, settings=_without(one.settings, THROUGHPUT)) for one in table.indexes]
         table = replace(table, indexes=tuple(indexes))
@@ -312,7 +312,7 @@ def _check_index_updates(updates: Sequence[Document]) -> None:
         raise TableError("LimitExceededException", f"Subscriber limit exceeded: {limit}")
 
 
-def _with_index_update(table: Table, update: Document, kinds: Mapping[str, str]) -> Table:
+def _with_index_update(table: Table, update: Document, kinds: Mapping[str, str], now_ms: int) -> Table:
     for verb, given in update.items():
         name = given["IndexName"]
         index = table.index(name)
@@ -323,7 +323,9 @@ def _with_index_update(table: Table, update: Document, kinds: Mapping[str, str])
             for key in [element["AttributeName"] for element in given["KeySchema"]]:
                 if key in known and kinds.get(key, known[key]) != known[key]:
                     raise invalid_parameter(f"Attributes cannot be redefined. The type of {key} is {known[key]}")
-            table = _with_index(table, given, kinds, local=False)
+            *others, added = _with_index(table, given, kinds, local=False).indexes
+            added = replace(added, settings={**added.settings, CREATING_UNTIL: now_ms + limits.SETTLING_MS})
+            table = replace(table, indexes=(*others, added))
             continue
         if index is None or index.local:
             raise not_found(f"Index {name} for table {table.name}")

@@ -19,6 +19,15 @@ def stream_label(stream: Stream) -> str:
     return created.replace(tzinfo=None).isoformat(timespec="milliseconds")
 
 
+def created_ms_of(label: str) -> int:
+    """The inverse of `stream_label`. Returns 0 if this is no label."""
+    try:
+        created = datetime.fromisoformat(label).replace(tzinfo=UTC)
+    except ValueError:
+        return 0
+    return max(0, (created - datetime.fromtimestamp(0, UTC)) // timedelta(milliseconds=1))
+
+
 def stream_arn(call: Call, table: Table, stream: Stream) -> str:
     return f"{call.arn(table)}/stream/{stream_label(stream)}"
 

@@ -4,53 +4,108 @@ from __future__ import annotations
 
 import hashlib
 import re
-from typing import Final
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple
 
 from quorate.api.dynamodb.call import NAME, Call, Document, Operation
-from quorate.api.dynamodb.descriptions import key_schema, stream_arn, stream_label
+from quorate.api.dynamodb.descriptions import created_ms_of, key_schema, stream_arn, stream_label
 from quorate.api.dynamodb.shapes import TABLE_ARN, Shape, one_of, structure
-from quorate.data.tables import limits, streams
+from quorate.base.failure import Failure
+from quorate.data import session as sessions
+from quorate.data.keys import Key
+from quorate.data.session import Failed, Session
+from quorate.data.tables import deleted_streams, limits, streams
 from quorate.data.tables.errors import TableError, invalid, not_found
-from quorate.data.tables.table import Stream, Table
+from quorate.data.tables.table import Stream, Table, bucket_of
 
 _STREAM_ARN: Final = re.compile(TABLE_ARN.pattern + r"/stream/([^/|]+)")
 _ITERATOR: Final = re.compile(r"([^|]+)\|([0-9]{1,2})\|([0-9]{1,20})\|([0-9]{1,15})")
 _FIRST_NUMBER: Final = 10**20
 """The sequence number of position 0. Sequence numbers have at least 21 digits."""
 _LISTED_MAX: Final = 100
+_ATTEMPTS: Final = 2
 _CLOSING_MS: Final = 15_000
 """How long the shards of a disabled stream stay open, so that writes that began earlier can add their records."""
 _EXPIRY: Final = {"PrincipalId": "dynamodb.amazonaws.com", "Type": "Service"}
 
 
+class _Found(NamedTuple):
+    """A stream, and the place where it is stored."""
+
+    table: Table
+    stream: Stream
+    session: Session
+    is_copy: bool
+    """True if the table was deleted, so that the records are in `deleted_streams`."""
+
+    def head(self, shard: int) -> Key:
+        return (deleted_streams if self.is_copy else streams).head_key(self.table, self.stream, shard)
+
+    @property
+    def is_closed(self) -> bool:
+        disabled_ms = self.stream.disabled_ms
+        return self.is_copy or (disabled_ms > 0 and self.session.now_ms() >= disabled_ms + _CLOSING_MS)
+
+    @property
+    def status(self) -> str:
+        if self.stream.disabled_ms or self.table.deleting:
+            return "DISABLED" if self.is_closed else "DISABLING"
+        return "ENABLED" if self.session.now_ms() >= self.table.settles_ms else "ENABLING"
+
+
 async def list_streams(call: Call, request: Document) -> Document:
-    if "TableName" in request:
-        tables = [await call.catalog.describe(call.session, request["TableName"])]
-    else:
-        tables = await call.catalog.all(call.session)
+    name, limit = request.get("TableName", ""), request.get("Limit", _LISTED_MAX)
     start = _STREAM_ARN.fullmatch(request.get("ExclusiveStartStreamArn", ""))
     if start is None and "ExclusiveStartStreamArn" in request:
         raise invalid("Invalid ExclusiveStartStreamArn")
-    found = [
-        {"StreamArn": stream_arn(call, table, stream), "TableName": table.name, "StreamLabel": stream_label(stream)}
+    after = ("", 0) if start is None else (start[1], created_ms_of(start[2]))
+    live = [await call.catalog.find(call.session, name)] if name else [*await call.catalog.all(call.session)]
+    tables = [*filter(None, live), *await deleted_streams.listed(call.session, name, after, limit + 1)]
+    if name and not tables:
+        raise not_found(f"Table: {name} not found")
+    kept = {
+        (table.name, stream.created_ms): (table, stream)
         for table in tables
         for stream in table.streams
-        if stream.is_kept(call.session.now_ms())
-        and (start is None or (table.name, stream_label(stream)) > start.groups())
+        if stream.is_kept(call.session.now_ms()) and (table.name, stream.created_ms) > after
+    }
+    found = [
+        {"StreamArn": stream_arn(call, table, stream), "TableName": table.name, "StreamLabel": stream_label(stream)}
+        for table, stream in map(kept.__getitem__, sorted(kept))
     ]
-    limit = request.get("Limit", _LISTED_MAX)
     more = {"LastEvaluatedStreamArn": found[limit - 1]["StreamArn"]} if len(found) > limit else {}
     return {"Streams": found[:limit], **more}
 
 
-async def _find(call: Call, arn: str) -> tuple[Table, Stream]:
-    match = _STREAM_ARN.fullmatch(arn)
+async def _with_stream(call: Call, arn: str, read: Callable[[_Found], sessions.Operation[Document]]) -> Document:
+    """Find a stream and read it. If its table is dropped in between, the stream has moved, so read it again."""
+    match, node = _STREAM_ARN.fullmatch(arn), call.catalog.node
     if match is None:
         raise invalid("Invalid StreamArn")
-    table = await call.catalog.find(call.session, match[1])
-    for stream in table.streams if table else ():
-        if table and stream_label(stream) == match[2] and stream.is_kept(call.session.now_ms()):
-            return table, stream
+    bucket = bucket_of(match[1])
+    for _ in range(_ATTEMPTS):
+        epoch = node.bucket_epoch(bucket)
+        try:
+            reply = await read(await _find(call, arn, match[1], match[2]))
+            if epoch == node.bucket_epoch(bucket):
+                return reply
+        except TableError:
+            if epoch == node.bucket_epoch(bucket):
+                raise
+    raise Failed(Failure("unavailable", "the table was deleted or replaced during the request"))
+
+
+async def _find(call: Call, arn: str, name: str, label: str) -> _Found:
+    session = call.session
+    for is_copy in (False, True):
+        finding = (
+            deleted_streams.find(session, name, created_ms_of(label)) if is_copy else call.catalog.find(session, name)
+        )
+        table = await finding
+        for stream in table.streams if table else ():
+            if table and stream_label(stream) == label and stream.is_kept(session.now_ms()):
+                return _Found(table, stream, deleted_streams.trusted(session) if is_copy else session, is_copy)
     raise not_found(f"Stream: {arn} not found")
 
 
@@ -58,28 +113,25 @@ def _shard_ids(stream: Stream) -> list[str]:
     return [f"shardId-{stream.created_ms:020}-{shard:08x}" for shard in range(stream.shards)]
 
 
-def _is_closed(call: Call, stream: Stream) -> bool:
-    return bool(stream.disabled_ms) and call.session.now_ms() >= stream.disabled_ms + _CLOSING_MS
-
-
 async def describe_stream(call: Call, request: Document) -> Document:
-    table, stream = await _find(call, request["StreamArn"])
+    return await _with_stream(call, request["StreamArn"], partial(_description, request))
+
+
+async def _description(request: Document, found: _Found) -> Document:
+    table, stream, session, _ = found
     after, limit = request.get("ExclusiveStartShardId", ""), request.get("Limit", _LISTED_MAX)
     # Shards never split, so none has children.
     listed = [pair for pair in enumerate(_shard_ids(stream)) if pair[1] > after and "ShardFilter" not in request]
     shards = []
     for shard, shard_id in listed[:limit]:
-        head = streams.head_key(table, stream, shard)
-        first = await streams.position_at(call.session, head)
-        numbers = {"StartingSequenceNumber": str(_FIRST_NUMBER + first)}
-        if _is_closed(call, stream):
-            numbers["EndingSequenceNumber"] = str(_FIRST_NUMBER + await streams.end_of(call.session, head))
+        numbers = {"StartingSequenceNumber": str(_FIRST_NUMBER + await streams.position_at(session, found.head(shard)))}
+        if found.is_closed:
+            numbers["EndingSequenceNumber"] = str(_FIRST_NUMBER + await streams.end_of(session, found.head(shard)))
         shards.append({"ShardId": shard_id, "SequenceNumberRange": numbers})
-    is_settled = _is_closed(call, stream) if stream.disabled_ms else call.session.now_ms() >= table.settles_ms
     description = {
         "StreamArn": request["StreamArn"],
         "StreamLabel": stream_label(stream),
-        "StreamStatus": ("DISABL" if stream.disabled_ms else "ENABL") + ("ED" if is_settled else "ING"),
+        "StreamStatus": found.status,
         "StreamViewType": stream.view,
         "CreationRequestDateTime": stream.created_ms / 1000,
         "TableName": table.name,
@@ -99,22 +151,26 @@ async def get_shard_iterator(call: Call, request: Document) -> Document:
             raise invalid(
                 f"{parameter} must {'not ' * (parameter in request)}be specified with ShardIteratorType {kind}"
             )
-    table, stream = await _find(call, request["StreamArn"])
+    return await _with_stream(call, request["StreamArn"], partial(_new_iterator, request))
+
+
+async def _new_iterator(request: Document, found: _Found) -> Document:
+    kind, stream, session = request["ShardIteratorType"], found.stream, found.session
     if request["ShardId"] not in _shard_ids(stream):
         raise not_found(f"Shard: {request['ShardId']} in Stream: {request['StreamArn']} not found")
     shard = _shard_ids(stream).index(request["ShardId"])
-    head = streams.head_key(table, stream, shard)
+    head = found.head(shard)
     if kind in ("TRIM_HORIZON", "AT_TIMESTAMP"):
-        position = await streams.position_at(call.session, head, 1000 * request.get("Timestamp", 0))
+        position = await streams.position_at(session, head, 1000 * request.get("Timestamp", 0))
     else:
-        position = await streams.end_of(call.session, head)
+        position = await streams.end_of(session, head)
     if "SequenceNumber" in request:
         number = request["SequenceNumber"]
         if not (number.isascii() and number.isdigit() and 0 <= int(number) - _FIRST_NUMBER <= position):
             raise invalid(f"Invalid SequenceNumber for ShardId {request['ShardId']}: {number}")
         position = min(position, int(number) - _FIRST_NUMBER + kind.startswith("AFTER"))
-        await streams.read(call.session, head, position, 1)  # This raises if the position has expired.
-    return {"ShardIterator": f"{request['StreamArn']}|{shard}|{position}|{call.session.now_ms()}"}
+        await streams.read(session, head, position, 1)  # This raises if the position has expired.
+    return {"ShardIterator": f"{request['StreamArn']}|{shard}|{position}|{session.now_ms()}"}
 
 
 async def get_records(call: Call, request: Document) -> Document:
@@ -124,15 +180,19 @@ async def get_records(call: Call, request: Document) -> Document:
     arn, (shard, position, issued_ms) = match[1], map(int, match.groups()[1:])
     if now_ms - issued_ms > limits.ITERATOR_TTL_MS:
         raise TableError("ExpiredIteratorException", "Iterator expired. An iterator is valid for 15 minutes")
-    table, stream = await _find(call, arn)
-    if shard >= stream.shards:
-        raise invalid("Invalid ShardIterator")
-    is_closed, head = _is_closed(call, stream), streams.head_key(table, stream, shard)
-    found, position = await streams.read(call.session, head, position, request.get("Limit", limits.RECORDS_MAX))
-    records = [_record(call, stream, f"{table.id} {head[1]!r} {at}", at, record) for at, record in found]
-    if is_closed and not records:
-        return {"Records": []}
-    return {"Records": records, "NextShardIterator": f"{arn}|{shard}|{position}|{now_ms}"}
+
+    async def read(found: _Found) -> Document:
+        table, stream, session, _ = found
+        if shard >= stream.shards:
+            raise invalid("Invalid ShardIterator")
+        is_closed, name = found.is_closed, f"{table.id} {streams.head_key(table, stream, shard)[1]!r}"
+        page, end = await streams.read(session, found.head(shard), position, request.get("Limit", limits.RECORDS_MAX))
+        records = [_record(call, stream, f"{name} {at}", at, record) for at, record in page]
+        if is_closed and not records:
+            return {"Records": []}
+        return {"Records": records, "NextShardIterator": f"{arn}|{shard}|{end}|{now_ms}"}
+
+    return await _with_stream(call, arn, read)
 
 
 def _record(call: Call, stream: Stream, name: str, position: int, record: streams.Record) -> Document:

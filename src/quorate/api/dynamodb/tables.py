@@ -12,7 +12,7 @@ from quorate.api.dynamodb import definitions
 from quorate.api.dynamodb.call import FLAG, NAME, NO_BODY, POSITIVE, TABLE_NAME, TEXT, Call, Document, Operation
 from quorate.api.dynamodb.descriptions import describe, describe_index
 from quorate.api.dynamodb.shapes import TABLE_ARN, Shape, list_of, named, one_of, structure
-from quorate.data.tables import limits
+from quorate.data.tables import indexes, limits
 from quorate.data.tables.errors import TableError, invalid, invalid_parameter, not_found, unsupported
 from quorate.data.tables.table import Table
 
@@ -32,7 +32,13 @@ async def create_table(call: Call, request: Document) -> Document:
 
 
 async def describe_table(call: Call, request: Document) -> Document:
-    return {"Table": describe(call, await call.catalog.describe(call.session, request["TableName"]))}
+    table = await call.catalog.describe(call.session, request["TableName"])
+    description = describe(call, table)
+    creating = [] if table.deleting else await indexes.being_created(call.session, call.catalog.node, table)
+    for described in description.get("GlobalSecondaryIndexes", ()):
+        if described["IndexName"] in creating:
+            described |= {"IndexStatus": "CREATING", "Backfilling": True}
+    return {"Table": description}
 
 
 async def update_table(call: Call, request: Document) -> Document:
@@ -60,9 +66,10 @@ async def update_table(call: Call, request: Document) -> Document:
         await call.session.pause(limits.SETTLING_MS)
     only_protects = request.keys() == {"TableName", "DeletionProtectionEnabled"}
     description = describe(call, table, "" if only_protects else "UPDATING")
+    creating = await indexes.being_created(call.session, call.catalog.node, table)
     for described in description.get("GlobalSecondaryIndexes", ()):
-        if before[0].index(described["IndexName"]) is None:
-            described |= {"IndexStatus": "CREATING", "Backfilling": False}
+        if before[0].index(name := described["IndexName"]) is None or name in creating:
+            described |= {"IndexStatus": "CREATING", "Backfilling": before[0].index(name) is not None}
     for index in before[0].indexes:
         if table.index(index.name) is None:
             description.setdefault("GlobalSecondaryIndexes", []).append(describe_index(call, table, index, "DELETING"))

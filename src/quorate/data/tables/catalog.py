@@ -24,7 +24,7 @@ from quorate.data.failures import NOT_SERVING
 from quorate.data.fan_out import for_each
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session
-from quorate.data.tables import indexes, limits
+from quorate.data.tables import deleted_streams, indexes, limits
 from quorate.data.tables.errors import TableError, invalid, not_found
 from quorate.data.tables.storage import load, store, transact
 from quorate.data.tables.stream_search import StreamSearch
@@ -37,6 +37,8 @@ _TABLES: Final = msgspec.json.Decoder(Table)
 _LEASES_MAX: Final = 2_500
 _BUCKET_ATTEMPTS: Final = 20
 _BUCKET_PAUSE_MS: Final = 200
+_COPY_MS: Final = 2_000
+"""How long DeleteTable copies a table's streams before it replies, and leaves the rest to `upkeep`."""
 
 
 class _Lease(NamedTuple):
@@ -56,6 +58,8 @@ class Catalog:
         self.in_doubt: deque[tuple[Table, Item]] = deque()
         """The table and key of each write by this node whose outcome is unknown. `late_writes` resolves them."""
         self.stream_search = StreamSearch()
+        self.changed: dict[bytes, None] = {}
+        """The buckets whose descriptions this node has written since `upkeep` last looked."""
 
     async def table(self, session: Session, name: str, need: Need) -> Table:
         """The description of a table, possibly cached, if the user has the right `need`. Raises `TableError` or
@@ -147,6 +151,7 @@ class Catalog:
             await store(inside, (table.bucket, DESCRIPTION_KEY), table)
 
         await transact(session, [(table.bucket, DESCRIPTION_KEY)], body)
+        self.changed[table.bucket] = None
         await indexes.declare(self.node, table.bucket, table)
 
     async def prepare_bucket(self, session: Session, bucket: bytes) -> None:
@@ -184,11 +189,12 @@ class Catalog:
 
         table = await transact(session, [key], body)
         self._leases.pop(name, None)
+        self.changed[table.bucket] = None
         await indexes.declare(self.node, table.bucket, None if table.deleting else table)
         return table
 
     async def delete(self, session: Session, name: str) -> Table:
-        """Flag a table as `deleting`, and then drop its keys. If this is interrupted, `upkeep` finishes it."""
+        """Flag a table as `deleting`, and then drop its keys. `upkeep` finishes a long or interrupted deletion."""
 
         def flag(table: Table) -> Table:
             if table.protected:
@@ -197,20 +203,29 @@ class Catalog:
             return replace(table, deleting=True)
 
         table = await self.change(session, name, flag)
-        await self.drop(session, table.bucket)
+        await self.drop(session, table.bucket, _COPY_MS)
         return table
 
-    async def drop(self, session: Session, bucket: bytes) -> None:
-        """Delete all keys of a bucket whose table is flagged as `deleting`. The bucket keeps its settings."""
+    async def drop(self, session: Session, bucket: bytes, copy_ms: float) -> bool:
+        """Delete all keys of a bucket whose table is flagged as `deleting`. The bucket keeps its settings.
+
+        The table's streams are copied first. If that takes longer than `copy_ms`, this returns False, and the next call
+        continues.
+        """
+        until_ms = session.database.clock.monotonic_ms() + copy_ms
         for _ in range(_BUCKET_ATTEMPTS):
             # Read the epoch before the description. If a new table is created in between, the delete is then refused.
             delete = partial(self.node.delete_buckets, [bucket], if_live=self.node.bucket_epoch(bucket))
             table = await self.read(session, bucket)
             if table is None or not table.deleting:
-                return
+                return True
+            if deleted_streams.streams_to_keep(session, table):
+                await self.prepare_bucket(session, TOKEN_BUCKET)
+                if not await deleted_streams.keep(session, table, until_ms):
+                    return False
             result = await steps.Wait[Admin | Failure](delete)
             if isinstance(result, Admin):
-                return
+                return True
             if result.missing:
                 break
             await session.pause(_BUCKET_PAUSE_MS * session.database.random())

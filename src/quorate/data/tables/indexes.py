@@ -10,17 +10,18 @@ from __future__ import annotations
 from functools import partial
 
 from quorate.base import steps
+from quorate.base.failure import Failure
 from quorate.base.keyspace import prefix_end, slot_of_tag
 from quorate.data.indexes import hits
 from quorate.data.session import Failed, Session
 from quorate.data.tables import limits, reads
 from quorate.data.tables.key_ranges import KeyRange
 from quorate.data.tables.storage import Undecoded
-from quorate.data.tables.table import Index, Table
+from quorate.data.tables.table import CREATING_UNTIL, Index, Table
 from quorate.data.tables.values import Item, Value, comparable, item_size
 from quorate.node.indexes import declarations
 from quorate.node.indexes.item_keys import term_of
-from quorate.node.indexes.queries import IndexRange
+from quorate.node.indexes.queries import IndexesDocument, IndexRange
 from quorate.node.store import Store
 
 
@@ -36,6 +37,17 @@ async def declare(node: Store, bucket: bytes, table: Table | None) -> None:
     drop = [index.name for index in declared if not any(map(index.is_like, wanted))]
     if create or drop:
         await steps.Wait[object](partial(node.indexes.change, declarations.IndexChange(bucket, create, drop)))
+
+
+async def being_created(session: Session, node: Store, table: Table) -> list[str]:
+    """The names of the added indexes that some node does not know yet, or is still building."""
+    added = [index for index in table.indexes if CREATING_UNTIL in index.settings]
+    known = [index.name for index in added if index.settings[CREATING_UNTIL] <= session.now_ms()]
+    built = []
+    if known:
+        progress = await steps.Wait[IndexesDocument | Failure](partial(node.indexes.progress, table.bucket))
+        built = [] if isinstance(progress, Failure) else [one.name for one in progress.indexes if one.state == "ready"]
+    return [index.name for index in added if index.name not in known or index.name not in built]
 
 
 def place_of(table: Table, index: Index | None, item: Item) -> bytes:

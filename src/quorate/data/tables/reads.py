@@ -36,6 +36,11 @@ class Listing:
         self._request: KeysRequest | None = request
         self._undecoded = Undecoded(session)
 
+    @property
+    def holds_items(self) -> bool:
+        """True if it has read items that `more` has not returned yet."""
+        return bool(self._undecoded.results)
+
     async def more(self, count: int) -> list[Item] | None:
         session, request = self._session, self._request
         if self._undecoded.results:

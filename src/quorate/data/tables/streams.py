@@ -19,7 +19,7 @@ from xxhash import xxh3_64_intdigest
 from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.tables import limits
-from quorate.data.tables.errors import TableError
+from quorate.data.tables.errors import TableError, not_found
 from quorate.data.tables.storage import decoded, encode, load, store
 from quorate.data.tables.table import Stream, Table
 from quorate.data.tables.values import Item, item_size
@@ -59,14 +59,16 @@ def _digest(item: Item) -> int:
     return xxh3_64_intdigest(encode(item))
 
 
-class _Page(msgspec.Struct):
+class Page(msgspec.Struct):
     number: int = 0
     last_ms: int = 0
     """The time of the shard's latest record. Records never get an earlier time, whatever the clocks of the writers."""
     records: list[msgspec.Raw] = []
+    closed: bool | msgspec.UnsetType = msgspec.UNSET
+    """Set in the head when the table is being deleted. The shard then refuses further records."""
 
 
-_PAGES: Final = msgspec.json.Decoder(_Page)
+_PAGES: Final = msgspec.json.Decoder(Page)
 _RECORDS: Final = msgspec.json.Decoder(Record)
 
 
@@ -86,7 +88,7 @@ def _page_key(head: Key, number: int) -> Key:
     return head[0], b"%b.%d" % (head[1], number)
 
 
-async def _load_page(session: Session, head: Key, number: int) -> _Page | None:
+async def _load_page(session: Session, head: Key, number: int) -> Page | None:
     return decoded(await session.get(_page_key(head, number)), _PAGES)
 
 
@@ -99,41 +101,60 @@ def record_of(table: Table, old: Item | None, new: Item | None, now_ms: int, exp
 
 
 async def append(inside: Session, head: Key, records: Sequence[Record]) -> None:
-    """Add records to a shard, inside a transaction."""
-    page, full = await load(inside, head, _PAGES) or _Page(), []
+    """Add records to a shard, inside a transaction. Raises `TableError` if the table is being deleted."""
+    page, full = await load(inside, head, _PAGES) or Page(), []
+    if page.closed is True:
+        raise not_found()
     for record in records:
         page.last_ms = max(page.last_ms, record.at_ms)
         page.records.append(msgspec.Raw(encode(msgspec.structs.replace(record, at_ms=page.last_ms))))
         if sum(map(len, page.records)) > limits.STREAM_PAGE_BYTES:
             full.append(page)
-            page = _Page(page.number + 1, page.last_ms)
+            page = Page(page.number + 1, page.last_ms)
     workspace = inside.workspace
     assert workspace is not None, "the caller runs a transaction"
     if full and workspace.lacks([_page_key(head, one.number) for one in full]):
         # The batch will run again with these keys. Its later transactions may fill more pages, so request twice as
         # many.
-        filled = page.number - (decoded(workspace.reads[head], _PAGES) or _Page()).number
+        filled = page.number - (decoded(workspace.reads[head], _PAGES) or Page()).number
         workspace.lacks([_page_key(head, page.number + ahead) for ahead in range(filled - 1)])
     for one in full:
         await store(inside, _page_key(head, one.number), one, limits.STREAM_RETENTION_MS)
     await store(inside, head, page)
 
 
+async def close(inside: Session, head: Key) -> Page:
+    """Stop further records in a shard, inside a transaction. Returns its final head."""
+    page = await load(inside, head, _PAGES) or Page()
+    if page.closed is not True:
+        page.closed = True
+        await store(inside, head, page)
+    return page
+
+
+async def copy_page(session: Session, head: Key, copy: Key, number: int) -> None:
+    """Copy a full page to the shard whose head is `copy`. It expires at the same time as the original."""
+    page = await _load_page(session, head, number)
+    if page is not None:
+        left_ms = page.last_ms + limits.STREAM_RETENTION_MS - session.now_ms()
+        await store(session, _page_key(copy, number), page, max(1, left_ms))
+
+
 async def end_of(session: Session, head: Key) -> int:
     """The position after the latest record."""
-    page = await load(session, head, _PAGES) or _Page()
+    page = await load(session, head, _PAGES) or Page()
     return page.number * PAGE_POSITIONS + len(page.records)
 
 
 async def head_records(session: Session, head: Key) -> tuple[int, list[Record]]:
     """The page number of a shard's head, and the records in it."""
-    page = await load(session, head, _PAGES) or _Page()
+    page = await load(session, head, _PAGES) or Page()
     return page.number, [_RECORDS.decode(raw) for raw in page.records]
 
 
 async def page_records(session: Session, head: Key, number: int) -> list[Record]:
     """The records in a full page. An expired page has none."""
-    page = await _load_page(session, head, number) or _Page()
+    page = await _load_page(session, head, number) or Page()
     return [_RECORDS.decode(raw) for raw in page.records]
 
 
@@ -144,7 +165,7 @@ def latest_of(table: Table, key: Key, records: Sequence[Record]) -> Record | Non
 async def position_at(session: Session, head: Key, at_ms: int = 0) -> int:
     """The position of the first record that has not expired, and is not older than `at_ms`."""
     at_ms = max(at_ms, session.now_ms() - limits.STREAM_RETENTION_MS)
-    found, low = await load(session, head, _PAGES) or _Page(), 0
+    found, low = await load(session, head, _PAGES) or Page(), 0
     while low < found.number:
         middle = (low + found.number) // 2
         page = await _load_page(session, head, middle)
@@ -158,7 +179,7 @@ async def position_at(session: Session, head: Key, at_ms: int = 0) -> int:
 async def read(session: Session, head: Key, position: int, limit: int) -> tuple[list[tuple[int, Record]], int]:
     """Read records from `position` on. Returns them with their positions, and the position at which to continue. Raises
     `TableError` if they have expired."""
-    latest = await load(session, head, _PAGES) or _Page()
+    latest = await load(session, head, _PAGES) or Page()
     found: list[tuple[int, Record]] = []
     size = 0
     for number in range(position // PAGE_POSITIONS, latest.number + 1):

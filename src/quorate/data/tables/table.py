@@ -29,6 +29,11 @@ from quorate.node.indexes.item_keys import ordered
 from quorate.node.transactions.intent_types import KeyName
 
 DESCRIPTION_KEY: Final = b"table"
+CREATING_UNTIL: Final = "CreatingUntilMs"
+"""A key in the settings of an index that was added to a table: the Unix time from which all nodes know the index.
+
+`upkeep` removes it when all replicas have built the index.
+"""
 JSON_TYPE: Final = "application/json"
 SORT_SEPARATOR: Final = b"/"
 KEY_MISMATCH: Final = "The provided key element does not match the schema"

@@ -214,14 +214,19 @@ class _Transaction:
             return None
         results = await self._decide(inside)
         records: dict[Key, list[streams.Record]] = {}
-        for write, key, head, (old, new) in zip(self._writes, self._item_keys, self._heads, results, strict=True):
-            if old != new:
-                await store(inside, key, new)
+        for write, head, (old, new) in zip(self._writes, self._heads, results, strict=True):
             if old != new and head is not None:
                 record = streams.record_of(write.table, old, new, inside.now_ms(), write.kind == EXPIRE)
                 records.setdefault(head, []).append(record)
-        for head, appended in records.items():
-            await streams.append(inside, head, appended)
+        if len(records) > 1:
+            with inside.workspace.savepoint():  # A closed shard raises after the others have got their records.
+                for head, appended in records.items():
+                    await streams.append(inside, head, appended)
+        elif records:
+            await streams.append(inside, *records.popitem())
+        for key, (old, new) in zip(self._item_keys, results, strict=True):
+            if old != new:
+                await store(inside, key, new)
         if self._guard is not None:
             await self._guard.note(trusted, results)
         return results

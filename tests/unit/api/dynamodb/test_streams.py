@@ -7,8 +7,10 @@ from typing import Any
 
 import pytest
 
+from quorate.data.tables import catalog, deleted_streams
 from quorate.node.store import MembershipChange
-from tests.unit.api.dynamodb.requests import add, stream
+from quorate.node.users.users import Account, User
+from tests.unit.api.dynamodb.requests import BUCKET, add, stream
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, index, item, values
 
 
@@ -48,6 +50,73 @@ def test_a_page_of_records_stays_below_a_megabyte() -> None:
         cluster.ask("PutItem", Item=item(pk=str(number), v="x" * 390 * 1024))
     assert len(cluster.ask("GetRecords", ShardIterator=first_iterator(cluster, arn))["Records"]) == 2
     assert len(cluster.records(arn)) == 3
+
+
+def test_a_stream_outlives_its_table_for_a_day(cluster: TableCluster) -> None:
+    arn = cluster.create(**stream())["LatestStreamArn"]
+    for number in range(7):
+        cluster.ask("PutItem", Item=item(pk=str(number), v="x" * 7000))
+    records, iterator = cluster.records(arn), first_iterator(cluster, arn)
+    cluster.ask("DeleteTable", 2)
+    assert [one["StreamArn"] for one in cluster.ask("ListStreams")["Streams"]] == [arn]
+    successor = cluster.create(**stream())["LatestStreamArn"]
+    cluster.ask("PutItem", Item=item(pk="new"))
+    assert (cluster.records(arn, node=3), list(replayed(cluster.records(successor)))) == (records, ["new"])
+    page = cluster.ask("GetRecords", ShardIterator=iterator)
+    assert page["Records"] == records
+    assert cluster.ask("GetRecords", ShardIterator=page["NextShardIterator"]) == {"Records": []}
+    assert cluster.ask("DescribeStream", StreamArn=arn)["StreamDescription"]["StreamStatus"] == "DISABLED"
+    assert cluster.ask("ListStreams", TableName=None, Limit=1)["LastEvaluatedStreamArn"] == arn
+    assert [one["StreamArn"] for one in cluster.ask("ListStreams", ExclusiveStartStreamArn=arn)["Streams"]] == [
+        successor
+    ]
+    reader, stranger = Account("a", User(read=[BUCKET])), Account("b", User(read=["other"]))
+    assert cluster.ask("GetRecords", account=reader, ShardIterator=iterator)["Records"] == records
+    assert cluster.ask("ListStreams", account=stranger, TableName=None)["Streams"] == []
+    with pytest.raises(Refused, match="AccessDenied"):
+        cluster.ask("GetRecords", account=stranger, ShardIterator=iterator)
+    cluster.wait(hours=25)
+    with pytest.raises(Refused, match="ResourceNotFound"):
+        cluster.records(arn)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("shards", [1, 3])
+def test_the_stream_of_a_deleted_table_has_exactly_the_acknowledged_writes(cluster: TableCluster, shards: int) -> None:
+    units = {"ReadCapacityUnits": 1, "WriteCapacityUnits": 1000 * shards}
+    arn = cluster.create(BillingMode="PROVISIONED", ProvisionedThroughput=units, **stream())["LatestStreamArn"]
+    replies, pages = {}, []
+    iterator = first_iterator(cluster, arn) if shards == 1 else None
+    for number in range(40):
+        if number == 8:
+            deleted = cluster.send("DeleteTable", {"TableName": TABLE})
+        request = {"TransactItems": [add(f"{number}{half}", 1) for half in "ab"]}
+        replies[number] = cluster.send("TransactWriteItems", request, 1 + number % 3)
+        pages += [cluster.send("GetRecords", {"ShardIterator": iterator}, 2)] if iterator else []
+        cluster.world.run(2)
+    cluster.until(lambda: deleted and all(replies.values()) and all(pages))
+    keys = set(replayed(cluster.records(arn)))
+    outcomes = {(reply.status, f"{number}a" in keys, f"{number}b" in keys) for number, (reply,) in replies.items()}
+    assert {(200, True, True), (400, False, False)} <= outcomes
+    assert all(
+        first == second == (status == 200) or (status == 500 and first == second) for status, first, second in outcomes
+    )
+    assert {page.status for (page,) in pages} <= {200}
+
+
+def test_upkeep_finishes_copying_a_long_stream(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(catalog, "_COPY_MS", 0)
+    monkeypatch.setattr(deleted_streams, "_PAGES_PER_STEP", 2)
+    cluster = TableCluster(1)
+    arn = cluster.create(**stream())["LatestStreamArn"]
+    for number in range(7):
+        cluster.ask("PutItem", Item=item(pk=str(number), v="x" * 17_000))
+    records = cluster.records(arn)
+    cluster.ask("DeleteTable")
+    assert cluster.ask("DescribeTable")["Table"]["TableStatus"] == "DELETING"
+    assert cluster.records(arn) == records
+    cluster.keep_up()
+    assert (cluster.ask("ListTables")["TableNames"], cluster.records(arn)) == ([], records)
 
 
 def first_iterator(cluster: TableCluster, arn: str) -> str:

@@ -7,6 +7,9 @@ from typing import Any
 
 import pytest
 
+from quorate.base import steps
+from quorate.data.tables import limits
+from quorate.data.tables.upkeep import Upkeep
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.users.users import Account, User
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, definition, index, item, key_schema, values
@@ -117,6 +120,28 @@ def test_an_added_index_holds_the_older_items_that_fit_it(cluster: TableCluster)
     cluster.ask("PutItem", Item=item(pk="d", g="text"))
 
 
+def test_an_added_index_is_active_once_every_node_uses_it(cluster: TableCluster) -> None:
+    def status() -> str:
+        return str(cluster.ask("DescribeTable")["Table"]["GlobalSecondaryIndexes"][0]["IndexStatus"])
+
+    cluster.create()
+    cluster.ask("PutItem", 2, Item=item(pk="cached"))
+    kinds = [{"AttributeName": "g", "AttributeType": "N"}]
+    cluster.ask("UpdateTable", AttributeDefinitions=kinds, GlobalSecondaryIndexUpdates=[{"Create": index("by_g", "g")}])
+    assert status() == "CREATING"
+    cluster.muted.add(3)
+    cluster.world.run(2_000)
+    assert status() == "CREATING", "a connected node that does not answer may still be building it"
+    cluster.muted.clear()
+    cluster.world.run(1_000)
+    assert status() == "ACTIVE"
+    with pytest.raises(Refused, match="Type mismatch"):
+        cluster.ask("PutItem", 2, Item=item(pk="d", g="text"))
+    cluster.keep_up()
+    cluster.muted.add(3)
+    assert status() == "ACTIVE"
+
+
 def test_the_billing_mode_changes_together_with_the_throughput(cluster: TableCluster) -> None:
     cluster.create()
     with pytest.raises(Refused, match="must be specified"):
@@ -199,6 +224,45 @@ def test_expired_items_are_deleted_once_and_the_rest_is_counted(cluster: TableCl
     cluster.wait(hours=6)
     cluster.keep_up()
     assert cluster.ask("DescribeTable")["Table"]["ItemCount"] == 3
+
+
+def expire_now(cluster: TableCluster, name: str) -> None:
+    """Give a table a TTL attribute, and an item that has just expired."""
+    cluster.ask("PutItem", TableName=name, Item=item(pk="old", ends=cluster.ports[1].wall_ms() // 1000 - 5))
+    cluster.ask("UpdateTimeToLive", TableName=name, TimeToLiveSpecification={"Enabled": True, "AttributeName": "ends"})
+
+
+def test_items_expire_in_a_table_whose_bucket_was_just_found_empty(cluster: TableCluster) -> None:
+    cluster.create()
+    cluster.ask("DeleteTable")
+    upkeeps = [Upkeep(cluster.nodes[node], *cluster.parts(node)) for node in (1, 2, 3)]
+
+    def keep_up() -> None:
+        ended: list[None] = []
+        for upkeep in upkeeps:
+            steps.run(upkeep.round(), ended.append)
+        cluster.until(lambda: len(ended) == len(upkeeps))
+
+    keep_up()
+    cluster.create()
+    expire_now(cluster, TABLE)
+    keep_up()
+    assert cluster.items() == []
+
+
+def test_a_large_table_does_not_delay_the_expiry_in_a_small_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, read = TableCluster(1), []
+    for name, count in (("large", 12), ("small", 0)):
+        cluster.create(TableName=name)
+        expire_now(cluster, name)
+        for number in range(count):
+            cluster.ask("PutItem", TableName=name, Item=item(pk=str(number)))
+    expire = Upkeep._expire
+    monkeypatch.setattr(limits, "LISTED_ITEMS_MAX", 2)
+    monkeypatch.setattr(Upkeep, "_expire", lambda *given: read.append(given[2].name) or expire(*given))
+    cluster.keep_up()
+    assert read[:3] == ["large", "small", "large"]
+    assert (len(cluster.items(TableName="large")), cluster.items(TableName="small")) == (12, [])
 
 
 @pytest.mark.extended

@@ -1,0 +1,127 @@
+"""Keeps the streams of a deleted table readable for 24 hours, as DynamoDB does.
+
+Deleting a table drops its whole bucket. So its streams are first closed to writers, and copied into `TOKEN_BUCKET`
+under these keys, which expire:
+
+    {deleted}<table> <stream>               the table's key schema with this one stream, written last
+    <table> <stream>.<shard>[.<page>]       the records, as in `streams`
+    <table> <stream>.<shard>+               the number of the next page to copy
+
+Copying is idempotent, so any node can continue it after an interruption. No token has such a key.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.data.fan_out import for_each
+from quorate.data.keys import Key
+from quorate.data.rights import Need, require
+from quorate.data.session import Session
+from quorate.data.tables import limits, streams
+from quorate.data.tables.storage import decoded, load, store, transact
+from quorate.data.tables.table import DESCRIPTION_KEY, Stream, Table, bucket_of
+from quorate.node.buckets.table_names import TOKEN_BUCKET
+from quorate.node.store import KeysRequest
+from quorate.node.users.users import EVERYTHING
+
+_PREFIX: Final = b"{deleted}"
+_TTL_MS: Final = limits.STREAM_RETENTION_MS
+_PAGES_PER_STEP: Final = 16
+_TABLES: Final = msgspec.json.Decoder(Table)
+_NUMBERS: Final = msgspec.json.Decoder(int)
+
+
+def head_key(table: Table, stream: Stream, shard: int) -> Key:
+    """The copy of a shard's head."""
+    return TOKEN_BUCKET, b"%b.%d" % (_name(table.name, stream.created_ms), shard)
+
+
+def _name(table_name: str, created_ms: int) -> bytes:
+    return b"%b %020d" % (table_name.encode(), created_ms)
+
+
+def trusted(session: Session) -> Session:
+    """A session for the copies. The caller checks the user's right to the deleted table instead."""
+    forked = session.fork()
+    forked.account = EVERYTHING
+    return forked
+
+
+def streams_to_keep(session: Session, table: Table) -> list[Stream]:
+    """The streams that outlive the table. If it is confined to some regions, none do: the copies would leave them."""
+    regions = session.store.bucket_properties(table.bucket).regions
+    if regions and regions != session.store.bucket_properties(TOKEN_BUCKET).regions:
+        return []
+    return [stream for stream in table.streams if stream.is_kept(session.now_ms())]
+
+
+async def keep(session: Session, table: Table, until_ms: float) -> bool:
+    """Close and copy the streams of a table that is flagged as `deleting`. Returns False if the monotonic time
+    `until_ms` has come first, or if another node has finished the deletion."""
+    session = trusted(session)
+    for stream in streams_to_keep(session, table):
+        for shard in range(stream.shards):
+            if not await _copy_shard(session, table, stream, shard, until_ms):
+                return False
+        closed = replace(stream, disabled_ms=stream.disabled_ms or session.now_ms())
+        remains = Table(table.name, table.id, table.created_ms, table.schema, streams=(closed,))
+        await store(session, (TOKEN_BUCKET, _PREFIX + _name(table.name, stream.created_ms)), remains, _TTL_MS)
+    return True
+
+
+async def _copy_shard(session: Session, table: Table, stream: Stream, shard: int, until_ms: float) -> bool:
+    head, copy = streams.head_key(table, stream, shard), head_key(table, stream, shard)
+
+    async def close(inside: Session) -> streams.Page | None:
+        present = await load(inside, (table.bucket, DESCRIPTION_KEY), _TABLES)
+        is_same = present is not None and present.id == table.id and present.deleting
+        return await streams.close(inside, head) if is_same else None
+
+    latest = await transact(session, [(table.bucket, DESCRIPTION_KEY), head], close)
+    if latest is None:
+        return False
+    progress = TOKEN_BUCKET, copy[1] + b"+"
+    first = (
+        await load(session, progress, _NUMBERS) or await streams.position_at(session, head) // streams.PAGE_POSITIONS
+    )
+    for begin in range(first, latest.number, _PAGES_PER_STEP):
+        numbers = range(begin, min(begin + _PAGES_PER_STEP, latest.number))
+        await for_each(session, numbers, partial(streams.copy_page, session, head, copy))
+        await store(session, progress, numbers.stop, _TTL_MS)
+        if numbers.stop < latest.number and session.database.clock.monotonic_ms() >= until_ms:
+            return False
+    await store(session, copy, latest, _TTL_MS)
+    return True
+
+
+async def find(session: Session, table_name: str, created_ms: int) -> Table | None:
+    """The deleted table that had this stream, with only that stream."""
+    require(session.account, Need.READ, bucket_of(table_name))
+    key = TOKEN_BUCKET, _PREFIX + _name(table_name, created_ms)
+    return await load(trusted(session), key, _TABLES) if session.is_register(key) else None
+
+
+async def listed(session: Session, table_name: str, after: tuple[str, int], count: int) -> list[Table]:
+    """Like `find`, for the first `count` streams after a (table name, creation time) that the user may read.
+
+    If `table_name` is not empty, only the streams of tables with that name are listed.
+    """
+    found: list[Table] = []
+    start = _name(*after) + b"\0"
+    request = KeysRequest(TOKEN_BUCKET, _PREFIX, limits.LISTED_ITEMS_MAX, start=start, values=True)
+    if table_name:
+        request = replace(request, start=max(start, f"{table_name} ".encode()), stop=f"{table_name}!".encode())
+    while len(found) < count and session.is_register((TOKEN_BUCKET, _PREFIX)):
+        page = await trusted(session).keys(request)
+        tables = [decoded(result, _TABLES) for result in page.results]
+        found += [table for table in tables if table is not None and session.account.reads(table.bucket)]
+        if not page.cursor:
+            break
+        request = replace(request, cursor=page.cursor)
+        await session.pause()
+    return found[:count]
