@@ -23,7 +23,9 @@ from quorate.dynamo.versions.record import (
     VersionVector,
     check,
 )
-from quorate.node.versions.algebra import change_expiry, context_of, resolve_last_write_wins, sync, update
+from quorate.node.expiry.strings import change_expiry
+from quorate.node.versions.algebra import resolve_last_write_wins, sync, update
+from quorate.node.versions.contexts import context_of
 from quorate.node.versions.losers import without_losers
 from tests.property.causal_graph import NOTHING, CausalGraph, Event, History
 

@@ -19,6 +19,7 @@ from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.quorum.second_round import told
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.new_versions import Coordinated
 from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record
 from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.net.messages import NO_PREVIOUS
@@ -32,7 +33,6 @@ from quorate.node.pages.partial_records import RecordWrite
 from quorate.node.pages.replica.paged_puts import PagedPuts
 from quorate.node.pages.selections import LongSelection
 from quorate.node.store import got
-from quorate.node.versions.new_versions import Coordinated
 from quorate.node.versions.write_rules import Rules
 from tests.property.paged_records import FANOUT, replicas, writes
 from tests.sampling import examples

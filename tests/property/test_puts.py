@@ -20,7 +20,7 @@ from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, Dot, Record, check, decode_record
 from quorate.dynamo.versions.records import RecordStore
 from quorate.dynamo.versions.version_vectors import covers
-from quorate.node.versions.algebra import context_of
+from quorate.node.versions.contexts import context_of
 from quorate.node.versions.new_versions import NodeVersions
 from tests.property.causal_graph import NOTHING, CausalGraph, Event, History
 from tests.sampling import examples

@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Record, Sibling, check
 from quorate.node.tombstones.rules import NEVER, collectable, collected, dead_since_ms, may_be_collected
-from quorate.node.versions.algebra import context_of, sync, update
+from quorate.node.versions.algebra import sync, update
+from quorate.node.versions.contexts import context_of
 from tests.property.pure_replicas import BIRTH_MS, Disk, PureReplicas, PureStore
 from tests.sampling import examples
 

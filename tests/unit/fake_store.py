@@ -21,6 +21,7 @@ from quorate.dynamo.ring.ring import Member, Ring
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Context, Record
 from quorate.node.crdt.changes import IF_PRESENT, IF_UNCHANGED
 from quorate.node.crdt.writes import ElementWrite
+from quorate.node.expiry.strings import change_expiry
 from quorate.node.indexes.queries import IndexesDocument
 from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.node.restore.merged_backups import Source
@@ -40,7 +41,8 @@ from quorate.node.store import (
 )
 from quorate.node.transactions.protocol import CommitRequest, CommitResult
 from quorate.node.users.users import PasswordHash, User, UserChange, changed_users, users_document, without_user
-from quorate.node.versions.algebra import change_expiry, context_of, live_siblings, update
+from quorate.node.versions.algebra import live_siblings, update
+from quorate.node.versions.contexts import context_of
 
 ACTOR = (1 << 48) | 1
 PARTITIONS = 64

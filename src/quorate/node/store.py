@@ -46,6 +46,7 @@ from quorate.node.crdt.sums import (
     without_reset_increments,
 )
 from quorate.node.expiry.key_epochs import key_epoch_of
+from quorate.node.expiry.strings import kind_of
 from quorate.node.indexes.declarations import Index, IndexChange
 from quorate.node.indexes.feed_protocol import FeedList, FeedRequest
 from quorate.node.indexes.queries import EntriesPage, EntriesRequest, IndexesDocument
@@ -57,7 +58,8 @@ from quorate.node.reports.key_counts import CountRequest
 from quorate.node.restore.merged_backups import Source
 from quorate.node.transactions.protocol import Transactions
 from quorate.node.users.users import PasswordHash, UserChange
-from quorate.node.versions.algebra import client_context, context_after, context_of, kind_of, live_siblings, with_shown
+from quorate.node.versions.algebra import live_siblings
+from quorate.node.versions.contexts import client_context, context_after, context_of, with_shown
 from quorate.storage.element_types import Expiry
 
 if TYPE_CHECKING:

@@ -27,7 +27,8 @@ from quorate.base.limits import CLOCK_SKEW_MAX_MS, ENDED_MAX, READ_OPERATIONS_MI
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import TOMBSTONE, Dot, Record, Sibling, VersionVector
 from quorate.dynamo.versions.version_vectors import end_of_block, join
-from quorate.node.versions.algebra import live_siblings, names_operation
+from quorate.node.retries.attempts import names_operation
+from quorate.node.versions.algebra import live_siblings
 from quorate_testing.sim.graves import Graves
 from quorate_testing.sim.history import (
     FAILED,

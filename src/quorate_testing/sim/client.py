@@ -19,7 +19,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
 from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
-from quorate.node.versions.algebra import without_unread_strings
+from quorate.node.versions.contexts import without_unread_strings
 from quorate_testing.sim.history import Ack, ListEntry, ReadEntry, Source, WriteEntry
 from quorate_testing.sim.random_streams import SeededRng
 

@@ -15,9 +15,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorate.base.keyspace import split_storage_key
+from quorate.dynamo.versions.dotted_version_vectors import winner
 from quorate.dynamo.versions.record import TOMBSTONE, Dot, Record, Sibling, VersionVector
 from quorate.dynamo.versions.version_vectors import descends, join
-from quorate.node.versions.algebra import live_siblings, name_of_operation, winner
+from quorate.node.retries.attempts import name_of_operation
+from quorate.node.versions.algebra import live_siblings
 from quorate.node.versions.losers import is_loser, without_losers
 from quorate_testing.sim.history import Violation, covers
 from quorate_testing.sim.register_client import BUCKET_REGISTERS

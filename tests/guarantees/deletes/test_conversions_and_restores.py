@@ -21,13 +21,13 @@ from quorate.net.messages import PeerMessage
 from quorate.node.consensus.registers import CLOCK_ENTRIES_MAX
 from quorate.node.crdt.changes import IF_ABSENT
 from quorate.node.crdt.elements import COUNTER
+from quorate.node.expiry.strings import with_own_expiry
 from quorate.node.pages.layout import is_paged, roots_of
 from quorate.node.pages.page_set import children_in
 from quorate.node.restore.merged_backups import Source
 from quorate.node.restore.merged_records import merged_records
 from quorate.node.store import Admin, ExpiryRequest, RestoredRecord
 from quorate.node.tombstones.messages import HoldsReply
-from quorate.node.versions.algebra import with_own_expiry
 from quorate.server.backups.parts import Backup, Part
 from quorate.storage.element_types import Element
 from tests.guarantees.support.clusters import isolate

@@ -24,7 +24,8 @@ from quorate.dynamo.versions.record import (
     encode_record,
 )
 from quorate.net.messages import PeerMessage
-from quorate.node.versions.algebra import context_of, resolve_last_write_wins, sync, update
+from quorate.node.versions.algebra import resolve_last_write_wins, sync, update
+from quorate.node.versions.contexts import context_of
 from tests.guarantees.support.clusters import Client, configure, read_and_delete
 from tests.guarantees.support.commands import always_writable
 from tests.planted_bugs import caught

@@ -16,7 +16,8 @@ from quorate.node.crdt.changes import ASSIGN, Change
 from quorate.node.crdt.elements import value_elements
 from quorate.node.crdt.missed_writes import FirstEvent, replies_of
 from quorate.node.crdt.writes import ElementWrite
-from quorate.node.versions.algebra import latest_of, live_siblings, name_of_operation, resolve_last_write_wins, sync
+from quorate.node.retries.attempts import latest_of, name_of_operation
+from quorate.node.versions.algebra import live_siblings, resolve_last_write_wins, sync
 from quorate.node.versions.write_rules import Rules
 from tests.guarantees.support.clusters import configure, record_at
 from tests.guarantees.support.commands import PUTS, always_writable

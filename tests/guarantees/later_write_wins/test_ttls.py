@@ -14,9 +14,10 @@ from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
+from quorate.node.expiry.strings import with_own_expiry
 from quorate.node.store import ExpiryRequest, ExpiryResult
 from quorate.node.tombstones.rules import collected
-from quorate.node.versions.algebra import live_siblings, with_own_expiry
+from quorate.node.versions.algebra import live_siblings
 from tests.guarantees.support.clusters import record_at
 from tests.guarantees.support.commands import always_writable, every_kind
 from tests.planted_bugs import caught

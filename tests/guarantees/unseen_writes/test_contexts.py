@@ -22,8 +22,9 @@ from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
 from quorate.node.crdt import seen
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.store import Admin, KeysRequest, MembershipChange, written_context
-from quorate.node.versions.algebra import client_context, context_of, sync, update, without_unseen_rounds
+from quorate.node.versions.algebra import sync, update
 from quorate.node.versions.context_tokens import decode_context, encode_context
+from quorate.node.versions.contexts import client_context, context_of, without_unseen_rounds
 from quorate.storage.element_types import ObservedReset
 from tests.guarantees.support.clusters import configure
 from tests.guarantees.support.links import HoldingCluster

@@ -32,8 +32,9 @@ from quorate.dynamo.versions.record import (
 from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.registers import decode_register, encode_register
 from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.versions.algebra import context_after, context_of, sync, update
+from quorate.node.versions.algebra import sync, update
 from quorate.node.versions.context_tokens import decode_context, encode_context
+from quorate.node.versions.contexts import context_after, context_of
 from quorate.server.configuration import decode_secret
 from quorate.server.directory.json_files import write_document
 from tests.unit.compat import format_1

@@ -46,7 +46,7 @@ from quorate.node.store import (
     record_of,
 )
 from quorate.node.transactions.protocol import Transactions
-from quorate.node.versions.algebra import context_of
+from quorate.node.versions.contexts import context_of
 from quorate.node.versions.write_rules import Rules
 
 Lister = Callable[[], Awaitable[list[bytes]]]

@@ -38,7 +38,8 @@ from quorate.node.expiry.key_epochs import holds_values
 from quorate.node.expiry.unread import context_without_unread
 from quorate.node.retries.late_attempts import question_about
 from quorate.node.store import got
-from quorate.node.versions.algebra import client_context, context_of, live_siblings, resolve_last_write_wins, sync
+from quorate.node.versions.algebra import live_siblings, resolve_last_write_wins, sync
+from quorate.node.versions.contexts import client_context, context_of
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.element_types import Expiry
 from quorate.storage.envelope import digest_of

@@ -12,10 +12,10 @@ from quorate.base.failure import Failure
 from quorate.base.limits import CONTENT_TYPE_BYTES_MAX
 from quorate.base.ranges import Body, Bucket, Count, Hash, Key, Number, Small, WaitMs
 from quorate.dynamo.ring.buckets import TTL_S_MAX
+from quorate.dynamo.versions.dotted_version_vectors import own_expiry_ms
 from quorate.dynamo.versions.record import BY_BUCKET, EXPIRY_CHANGED, VALUE, Context, Elements, Sibling
 from quorate.node.crdt.changes import ALWAYS, IF_UNCHANGED, Changes, Outcomes
 from quorate.node.transactions.intent_types import Step
-from quorate.node.versions.algebra import own_expiry_ms
 from quorate.storage.element_types import CONTEXT_MARKS_MAX, ObservedReset, Paged
 
 

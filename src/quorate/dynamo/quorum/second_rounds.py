@@ -19,7 +19,7 @@ from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record, record_of_peer
 from quorate.node.pages.conflicts import reset_of
 from quorate.node.pages.layout import roots_of
-from quorate.node.versions.algebra import join_contexts
+from quorate.node.versions.contexts import join_contexts
 from quorate.storage.element_types import Paged
 
 if TYPE_CHECKING:

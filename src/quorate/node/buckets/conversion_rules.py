@@ -46,12 +46,15 @@ from msgspec.structs import replace
 
 from quorate.base.limits import ENDED_MAX
 from quorate.dynamo.ring.buckets import Conflicts
+from quorate.dynamo.versions.dotted_version_vectors import winner
 from quorate.dynamo.versions.hybrid_logical_clock import TIME_MAX
 from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
 from quorate.node.crdt.elements import COUNTER, expiry_elements, has_names, shown_type
 from quorate.node.expiry.key_epochs import KeyEpoch, claimed, has_generations, is_boundary, key_epoch_of
+from quorate.node.expiry.strings import with_bucket_expiry
 from quorate.node.pages.layout import hidden_before, is_paged
-from quorate.node.versions.algebra import representatives, resolve_last_write_wins, winner, with_bucket_expiry
+from quorate.node.retries.attempts import representatives
+from quorate.node.versions.algebra import resolve_last_write_wins
 from quorate.storage.element_types import Element, Expiry
 
 

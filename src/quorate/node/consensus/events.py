@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from quorate.dynamo.versions.record import Actor, Record
 from quorate.node.consensus.register_store import Held, marker_after
-from quorate.node.versions.algebra import context_of
+from quorate.node.versions.contexts import context_of
 from quorate.node.versions.new_versions import NodeVersions
 
 

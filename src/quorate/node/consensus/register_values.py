@@ -33,14 +33,17 @@ from quorate.node.consensus.registers import operations_of, pending_of, refused_
 from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT, IF_UNCHANGED, Change, is_long
 from quorate.node.crdt.elements import EXPIRY, has_names
 from quorate.node.expiry.key_epochs import has_expired
+from quorate.node.expiry.strings import kind_of
 from quorate.node.pages.incremental_write import IncrementalWrite, Unrehearsed
 from quorate.node.pages.layout import roots_of
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.partial_records import RecordWrite
+from quorate.node.retries.attempts import has_ended, with_needed_retries
 from quorate.node.retries.operations import ENDED, FOREIGN_CONTEXT, done_before
 from quorate.node.retries.retention import has_long_list
 from quorate.node.store import got
-from quorate.node.versions.algebra import context_of, has_ended, kind_of, update, with_needed_retries
+from quorate.node.versions.algebra import update
+from quorate.node.versions.contexts import context_of
 from quorate.node.versions.write_rules import Rules
 
 Request = GetRequest | PutRequest

@@ -33,8 +33,9 @@ from quorate.dynamo.versions.aliases import aliased, restore_actors
 from quorate.dynamo.versions.record import Actor, Record, decode_record, encode_record, in_order, refuse_contradictions
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot, Register, Sender
+from quorate.node.retries.attempts import representatives
 from quorate.node.transactions.intent_types import Pending
-from quorate.node.versions.algebra import representatives, resolve_last_write_wins, sync
+from quorate.node.versions.algebra import resolve_last_write_wins, sync
 from quorate.storage.element_types import Paged
 
 _encode: Final = msgspec.msgpack.Encoder().encode

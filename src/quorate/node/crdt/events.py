@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.dynamo.versions.dotted_version_vectors import own_expiry_ms
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import BLIND, EXPIRY_CHANGED, TOMBSTONE, Actor, Dot, Record, Sibling
 from quorate.dynamo.versions.version_vectors import end_of_block
@@ -36,17 +37,10 @@ from quorate.node.expiry.late_extensions import (
     thinned,
     with_room,
 )
-from quorate.node.versions.algebra import (
-    as_listed,
-    context_of,
-    latest_of,
-    own_expiry_ms,
-    unfinished_puts,
-    update,
-    with_bucket_expiry,
-    with_needed_retries,
-    with_own_expiry,
-)
+from quorate.node.expiry.strings import with_bucket_expiry, with_own_expiry
+from quorate.node.retries.attempts import as_listed, latest_of, unfinished_puts, with_needed_retries
+from quorate.node.versions.algebra import update
+from quorate.node.versions.contexts import context_of
 from quorate.node.versions.losers import is_loser, without_losers
 from quorate.node.versions.write_rules import EXPIRED_KEPT_MS, SUPERSEDED_KEPT_MS, Rules
 from quorate.storage.element_types import Element, Elements, Expiry, ObservedReset, StoredValue

@@ -12,7 +12,8 @@ from quorate.dynamo.versions.record_types import Actor, Context, Sibling
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.crdt.sums import observed_resets_for
-from quorate.node.versions.algebra import latest_of, name_of_put, without_unread_strings
+from quorate.node.retries.attempts import latest_of, name_of_put
+from quorate.node.versions.contexts import without_unread_strings
 from quorate.storage.element_types import Element
 
 _DECODER = msgspec.msgpack.Decoder(Context)

@@ -60,7 +60,8 @@ from quorate.node.crdt.merge import place_of
 from quorate.node.crdt.sums import is_shard, observed_resets_for, shard_of, without_reset_increments
 from quorate.node.expiry.kept_expiry import KeptExpiry, expiry_to_keep
 from quorate.node.expiry.key_epochs import holds_values, is_replaced_after
-from quorate.node.versions.algebra import as_blind, name_of_put
+from quorate.node.expiry.strings import as_blind
+from quorate.node.retries.attempts import name_of_put
 from quorate.node.versions.write_rules import Rules
 from quorate.storage.element_types import Element, Elements, ElementValue, ObservedReset, StoredValue, Sum, SumWithReset
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from quorate.dynamo.versions.dotted_version_vectors import own_expiry_ms
 from quorate.dynamo.versions.record_types import BLIND, BY_BUCKET, EXPIRY_CHANGED, TOMBSTONE, Record, Sibling
 from quorate.node.crdt.elements import has_names
 from quorate.node.expiry.key_epochs import KeyEpoch, key_epoch_of
 from quorate.node.expiry.origins import Origin, Stamp, next_change, origin_of, stamp_to_write, versions_in
-from quorate.node.versions.algebra import as_blind, kind_of, own_expiry_ms
+from quorate.node.expiry.strings import as_blind, kind_of
 
 
 class KeptExpiry(NamedTuple):

@@ -27,11 +27,12 @@ from operator import attrgetter
 from typing import Final
 
 from quorate.compat.elements import counts_on_permanent_string, shared_lifetime
+from quorate.dynamo.versions.dotted_version_vectors import own_expiry_ms
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import TOMBSTONE, Record, Sibling
 from quorate.node.crdt.elements import EXPIRY, LATEST, expiry_elements, has_names, value_elements
 from quorate.node.crdt.shard_resets import without_expired
-from quorate.node.versions.algebra import live_siblings, own_expiry_ms
+from quorate.node.versions.algebra import live_siblings
 from quorate.storage.element_types import Element, Elements, Expiry
 
 _since: Final = attrgetter("since")

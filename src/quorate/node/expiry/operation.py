@@ -34,10 +34,11 @@ from quorate.net.messages import NO_PREVIOUS
 from quorate.node.crdt.changes import GET_AND_EXPIRE, IF_KEY_PRESENT, SWAP_EXPIRY, Change
 from quorate.node.crdt.elements import EXPIRY, has_names
 from quorate.node.expiry.forward import ExpiryForward
+from quorate.node.expiry.strings import change_expiry
 from quorate.node.leases.lease_table import EXPIRE
 from quorate.node.leases.quorum_lease import OVERTAKEN, QuorumLease
 from quorate.node.store import ExpiryRequest, ExpiryResult
-from quorate.node.versions.algebra import change_expiry, context_of
+from quorate.node.versions.contexts import context_of
 from quorate.node.versions.losers import without_losers
 
 if TYPE_CHECKING:

@@ -21,7 +21,7 @@ from quorate.dynamo.versions.record_types import Record
 from quorate.node.crdt.changes import IF_UNCHANGED, ONLY_IF_ABSENT, Change, adopts
 from quorate.node.crdt.elements import expiry_elements
 from quorate.node.pages import adoption
-from quorate.node.versions.algebra import context_of
+from quorate.node.versions.contexts import context_of
 from quorate.storage.element_types import Expiry
 
 

@@ -56,7 +56,7 @@ from quorate.node.pages.layout import ELEMENT_BYTES, is_paged, paged_in
 from quorate.node.pages.mark_trees import require_room_for_trees, trees_in
 from quorate.node.pages.puts import kept_as_marks, trees_of
 from quorate.node.pages.selections import foreign_sums
-from quorate.node.versions.algebra import context_of
+from quorate.node.versions.contexts import context_of
 
 HOLD_MS: Final = 1_000
 """How long a claim makes others wait. Its node may have died."""

@@ -16,7 +16,8 @@ from quorate.node.crdt.events import ElementEvent
 from quorate.node.crdt.shard_resets import as_resettable, rest_of
 from quorate.node.crdt.sums import observed_resets_for, shard_of, without_reset_increments
 from quorate.node.leases.takes import CompletionRecord, Take, VersionRange
-from quorate.node.versions.algebra import name_of_put, with_shown
+from quorate.node.retries.attempts import name_of_put
+from quorate.node.versions.contexts import with_shown
 from quorate.storage.element_types import Element
 
 

@@ -17,7 +17,8 @@ from quorate.node.pages.adoption import is_builder
 from quorate.node.pages.layout import Named, elements_in, is_paged, paged_in
 from quorate.node.pages.long_edits import LongEdit, scattered_per_step
 from quorate.node.pages.page_set import PageSet
-from quorate.node.versions.algebra import context_of, sync
+from quorate.node.versions.algebra import sync
+from quorate.node.versions.contexts import context_of
 from quorate.storage.element_types import Element, Elements
 
 SHORT_MERGE_STEPS: Final = 2

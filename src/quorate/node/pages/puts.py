@@ -19,8 +19,9 @@ from quorate.node.pages import layout, mark_trees, tree
 from quorate.node.pages.layout import can_be_paged, elements_in, is_paged, paged_in
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
+from quorate.node.retries.attempts import has_ended, has_operation
 from quorate.node.retries.operations import stands_alone
-from quorate.node.versions.algebra import context_of, has_ended, has_operation, with_all_attempts
+from quorate.node.versions.contexts import context_of, with_all_attempts
 from quorate.storage.element_types import Element, Elements, ObservedReset
 
 

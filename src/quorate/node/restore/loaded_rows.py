@@ -20,7 +20,7 @@ from quorate.dynamo.versions.actor import memberless_actor
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.dynamo.versions.version_vectors import BLOCK
-from quorate.node.versions.algebra import as_blind
+from quorate.node.expiry.strings import as_blind
 
 REQUESTS_MAX: Final = 1 << 40
 

@@ -22,17 +22,17 @@ from msgspec.structs import replace
 from quorate.base.limits import ENDED_MAX, READ_OPERATIONS_MIN
 from quorate.dynamo.versions.record_types import BLIND, TOMBSTONE, Record, RecordHead, Sibling, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, writes_after
-from quorate.node.retries.messages import DeduplicationEntry
-from quorate.node.retries.retention import is_time, may_have_dropped
-from quorate.node.versions.algebra import (
+from quorate.node.retries.attempts import (
     has_ended,
     is_derived,
     is_later_attempt,
     name_of_operation,
     name_of_put,
     representatives,
-    resolve_last_write_wins,
 )
+from quorate.node.retries.messages import DeduplicationEntry
+from quorate.node.retries.retention import is_time, may_have_dropped
+from quorate.node.versions.algebra import resolve_last_write_wins
 from quorate.node.versions.losers import LOSER
 
 LookUp = Callable[[int], list[DeduplicationEntry]]

@@ -17,9 +17,9 @@ from xxhash import xxh3_64_intdigest
 from quorate.base.keyspace import prefix_end
 from quorate.base.ports import Engine, Space
 from quorate.dynamo.versions.record_types import Record
+from quorate.node.retries.attempts import name_of_operation
 from quorate.node.retries.deduplication import attempts_in_doubt, new_endings, with_names_restored
 from quorate.node.retries.messages import DeduplicationEntry
-from quorate.node.versions.algebra import name_of_operation
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.documents import opened, sealed
 

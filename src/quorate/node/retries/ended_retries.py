@@ -17,12 +17,13 @@ from quorate.dynamo.versions.record import decode_record
 from quorate.dynamo.versions.version_vectors import join
 from quorate.net.waits import run
 from quorate.node.context import NodeContext
+from quorate.node.retries.attempts import name_of_put
 from quorate.node.retries.deduplication import covered, may_have_dropped_since
 from quorate.node.retries.late_attempts import Question
 from quorate.node.retries.operations import FORGOTTEN, shows
 from quorate.node.retries.repeats import is_repeat
 from quorate.node.retries.retention import may_have_dropped
-from quorate.node.versions.algebra import context_of, name_of_put
+from quorate.node.versions.contexts import context_of
 from quorate.node.versions.new_versions import FirstRound
 
 _INTERRUPTED: Final = "an earlier attempt may have been done, and the search for it was interrupted; retry later"

@@ -27,8 +27,9 @@ from quorate.dynamo.quorum.requests import FIRST_ATTEMPT, PutRequest
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import TOMBSTONE, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import end_of_block, writes_after
+from quorate.node.retries.attempts import has_ended, is_derived
 from quorate.node.retries.operations import AGE_ASSUMED, age_of, shows
-from quorate.node.versions.algebra import context_of, has_ended, is_derived
+from quorate.node.versions.contexts import context_of
 
 GENERATION_ENTRIES_MAX: Final = 32_768
 """Two generations take about 7 MB."""

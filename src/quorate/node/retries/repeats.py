@@ -19,6 +19,7 @@ from quorate.base.keyspace import key_hash, split_storage_key
 from quorate.dynamo.quorum.requests import FIRST_ATTEMPT, PutRequest, PutResult
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.new_versions import Coordinated
 from quorate.dynamo.versions.record import Context, Record, encode_record
 from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.version_vectors import descends
@@ -28,11 +29,11 @@ from quorate.node.crdt.removals import overlap
 from quorate.node.crdt.rules import rules_of
 from quorate.node.expiry.unread import context_after_put
 from quorate.node.pages.puts import unread
+from quorate.node.retries.attempts import has_ended, has_lost
 from quorate.node.retries.operations import AGE_ASSUMED, FORGOTTEN, age_of, done_before, shows
 from quorate.node.retries.retention import KEY_IS_FULL, has_long_list, is_full, is_long
-from quorate.node.versions.algebra import has_ended, has_lost, without_unseen_rounds
+from quorate.node.versions.contexts import without_unseen_rounds
 from quorate.node.versions.losers import without_losers
-from quorate.node.versions.new_versions import Coordinated
 from quorate.node.versions.write_rules import EXPIRED_KEPT_MS
 from quorate.storage.element_types import PARTIAL
 

@@ -77,8 +77,10 @@ from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
 from quorate.node.crdt.elements import has_names, latest_time
 from quorate.node.expiry.key_epochs import lives
 from quorate.node.pages import mark_trees
+from quorate.node.retries.attempts import representatives
 from quorate.node.tombstones.stamps import time_of
-from quorate.node.versions.algebra import context_of, live_siblings, representatives
+from quorate.node.versions.algebra import live_siblings
+from quorate.node.versions.contexts import context_of
 from quorate.node.versions.losers import is_loser, without_losers
 
 NEVER: Final = 1 << 63

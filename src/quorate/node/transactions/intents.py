@@ -45,7 +45,7 @@ from quorate.node.transactions.protocol import (
     RESERVE,
     WRITE,
 )
-from quorate.node.versions.algebra import context_of
+from quorate.node.versions.contexts import context_of
 
 REFUSED: Final = PutResult(EMPTY_CONTEXT, 0, (), False)
 DONE: Final = PutResult(EMPTY_CONTEXT, 0)

@@ -32,7 +32,7 @@ from quorate.compat.format_1.events import is_format_1, renumbered_context
 from quorate.dynamo.versions.actor import epoch_of
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, in_order
 from quorate.node.retries.retention import SHORT_LIST_MAX
-from quorate.node.versions.algebra import without_unread_strings
+from quorate.node.versions.contexts import without_unread_strings
 from quorate.storage.element_types import PARTIAL, ObservedReset
 
 _VERSION: Final = b"\x01"

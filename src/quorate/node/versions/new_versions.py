@@ -22,8 +22,10 @@ from quorate.base.ports import Clock
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import member_of, remembers, unobstructed, vouches
+from quorate.dynamo.versions.dotted_version_vectors import winner
 from quorate.dynamo.versions.epochs import Epochs
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
+from quorate.dynamo.versions.new_versions import Coordinated
 from quorate.dynamo.versions.record import (
     TOMBSTONE,
     Actor,
@@ -50,6 +52,7 @@ from quorate.node.crdt.sums import (
 )
 from quorate.node.expiry.kept_expiry import KeptExpiry, expiry_to_keep
 from quorate.node.expiry.late_extensions import spared_strings, with_room
+from quorate.node.expiry.strings import as_blind
 from quorate.node.expiry.unread import (
     clock_before,
     context_after_put,
@@ -61,36 +64,30 @@ from quorate.node.expiry.unread import (
 from quorate.node.leases.conditional_writes import can_follow
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.partial_records import RecordWrite
-from quorate.node.retries.operations import ENDED, FOREIGN_CONTEXT, done_before, stands_alone
-from quorate.node.retries.retention import time_of_retry
-from quorate.node.versions.algebra import (
-    as_blind,
-    client_context,
-    context_of,
+from quorate.node.retries.attempts import (
     has_ended,
     is_later_attempt,
-    join_contexts,
     latest_of,
     lists_as_ended,
     name_of_dot,
     name_of_operation,
     name_of_put,
-    operations_of,
-    resolve_last_write_wins,
-    sync,
-    update,
-    winner,
-    with_all_attempts,
     with_needed_retries,
     with_puts_read,
+)
+from quorate.node.retries.operations import ENDED, FOREIGN_CONTEXT, done_before, stands_alone
+from quorate.node.retries.retention import time_of_retry
+from quorate.node.versions.algebra import resolve_last_write_wins, sync, update
+from quorate.node.versions.contexts import (
+    client_context,
+    context_of,
+    join_contexts,
+    operations_of,
+    with_all_attempts,
     without_unseen_rounds,
 )
 from quorate.node.versions.losers import is_loser, without_losers
 from quorate.node.versions.write_rules import HEALTHY, Rules
-
-Coordinated = tuple[PutResult, bytes, int, int, bool]
-"""What a put leads to: its result, the new record's bytes and marker, the digest it was built on (or `NO_PREVIOUS`),
-and whether its one event is to replace everything that others hold."""
 
 FirstRound = tuple[bytes, Context, Record | None]
 """What a put sent in its first round, what nodes hold beside it (`dynamo.quorum.second_round`), and the reset of their

@@ -38,7 +38,8 @@ from quorate.node.retries.deduplication_store import ENDINGS, endings_in
 from quorate.node.retries.messages import DeduplicationEntry
 from quorate.node.transactions.intent_types import KeyName
 from quorate.node.transactions.intents import restored
-from quorate.node.versions.algebra import context_of, resolve_last_write_wins
+from quorate.node.versions.algebra import resolve_last_write_wins
+from quorate.node.versions.contexts import context_of
 from quorate.server.backups.pages import BackupPages
 from quorate.server.backups.parts import Backup
 from quorate.storage.envelope import unpack

@@ -11,19 +11,22 @@ from quorate.dynamo.quorum import second_round
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.versions import records
 from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.dotted_version_vectors import winner
 from quorate.dynamo.versions.epochs import Epochs
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.new_versions import Coordinated
 from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
 from quorate.dynamo.versions.version_vectors import join
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node import values
 from quorate.node.crdt import events
 from quorate.node.retries import deduplication_store, operations
+from quorate.node.retries.attempts import is_derived
 from quorate.node.router import Router
 from quorate.node.store import ExpiryRequest, ExpiryResult
 from quorate.node.versions import algebra, new_versions
-from quorate.node.versions.algebra import is_derived, winner
-from quorate.node.versions.new_versions import Coordinated, NodeVersions
+from quorate.node.versions.contexts import context_of
+from quorate.node.versions.new_versions import NodeVersions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
@@ -112,7 +115,7 @@ def a_write_names_no_operation(patches: Patches) -> None:
     def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write_wins: bool) -> Context:
         return replace(seen, ended=genuine_read(record, replace(seen, operations=()), now_ms, last_write_wins).ended)
 
-    genuine_puts, genuine_read = algebra.unfinished_puts, algebra.with_puts_read
+    genuine_puts, genuine_read = unfinished_puts, with_puts_read
     patches.replace(algebra, "unfinished_puts", unfinished_puts)
     patches.replace(events, "unfinished_puts", unfinished_puts)
     patches.replace(new_versions, "with_puts_read", with_puts_read)
@@ -200,7 +203,7 @@ def the_second_round_never_makes_a_new_event(patches: Patches) -> None:
 @mutant("The context of a put covers siblings that its writer has not seen.", ("D",))
 def the_context_of_a_put_covers_everything(patches: Patches) -> None:
     def context_after_put(record: Record, seen: Any, own: Any, key_hash: int, since: int) -> Any:
-        return algebra.context_of(record, key_hash)
+        return context_of(record, key_hash)
 
     patches.replace(new_versions, "context_after_put", context_after_put)
 

@@ -6,8 +6,9 @@ import pytest
 
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import BY_BUCKET, TOMBSTONE, VALUE, Record, Sibling
+from quorate.node.expiry.strings import as_blind, with_bucket_expiry, with_own_expiry
 from quorate.node.tombstones.rules import collected
-from quorate.node.versions.algebra import as_blind, live_siblings, with_bucket_expiry, with_own_expiry
+from quorate.node.versions.algebra import live_siblings
 
 
 def written(actor: int, at_ms: int, kind: int, expiry_ms: int = 0) -> Sibling:

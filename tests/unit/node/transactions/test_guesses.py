@@ -17,7 +17,7 @@ from quorate.node.transactions import intents
 from quorate.node.transactions.commit_records import FORGET_AFTER_MS
 from quorate.node.transactions.intent_types import Step
 from quorate.node.transactions.protocol import ABORTED, CHECK
-from quorate.node.versions.algebra import context_of
+from quorate.node.versions.contexts import context_of
 from tests.unit.fake_store import FakeClock
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 

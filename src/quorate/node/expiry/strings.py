@@ -1,0 +1,83 @@
+"""Changes the expiry of strings."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from quorate.base.limits import (
+    CLOCK_SKEW_MAX_MS,
+)
+from quorate.dynamo.versions.dotted_version_vectors import is_live, own_expiry_ms
+from quorate.dynamo.versions.record import (
+    BY_BUCKET,
+    EXPIRY_CHANGED,
+    KIND_MAX,
+    VALUE,
+    Record,
+    Sibling,
+)
+from quorate.dynamo.versions.record_types import BLIND
+from quorate.node.expiry.origins import may_get_earlier_change, next_change, stamp_to_write
+
+
+def change_expiry(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: bool) -> Record:
+    """`record` with all values that live at `now_ms` expiring at `expiry_ms` (Unix milliseconds; 0: never).
+
+    The same object if there is nothing to change.
+    """
+    siblings = [
+        with_own_expiry(sibling, expiry_ms, now_ms)
+        if is_live(sibling, now_ms) and (expiry_ms or bucket_has_ttl or not _is_permanent(sibling))
+        else sibling
+        for sibling in record.siblings
+    ]
+    return record if siblings == record.siblings else Record(record.clock, siblings, record.elements)
+
+
+def _is_permanent(value: Sibling) -> bool:
+    """Has a command made it so, and is there no later change that it may yet get?"""
+    return not (may_get_earlier_change(value) or own_expiry_ms(value.kind, value.expiry_ms))
+
+
+def kind_of(expiry_ms: int, own: bool) -> int:
+    """The `kind` of a new value, from which `own_expiry_ms` can tell where its lifetime comes from."""
+    if own:
+        return VALUE if expiry_ms else EXPIRY_CHANGED
+    return BY_BUCKET
+
+
+def as_blind(kind: int) -> int:
+    """The `kind` of a new value, marked as written without a context."""
+    return (kind or EXPIRY_CHANGED) + BLIND
+
+
+def with_own_expiry(sibling: Sibling, expiry_ms: int, now_ms: int) -> Sibling:
+    """The same event with an expiry that a command has set, which wins over the one that it had."""
+    if expiry_ms:  # `grace` counts from the expiry, so it goes back only as far as a slow clock needs.
+        expiry_ms = max(expiry_ms, now_ms - CLOCK_SKEW_MAX_MS)
+    changes = sibling.kind // EXPIRY_CHANGED
+    if stamp := stamp_to_write(sibling):
+        sibling = replace(sibling, deleted=(*sibling.origin, *stamp.changed(sibling.time)))
+    after = next_change(sibling.origin, changes, now_ms, expiry_ms)
+    return _with_expiry(sibling, max(changes, after) * EXPIRY_CHANGED + (sibling.kind & BLIND), expiry_ms)
+
+
+def with_bucket_expiry(sibling: Sibling, expiry_ms: int) -> Sibling:
+    """The same event with an expiry from the bucket's `ttl`. A change by a command wins over it."""
+    below_next_change = (sibling.kind // EXPIRY_CHANGED + 1) * EXPIRY_CHANGED - BY_BUCKET + (sibling.kind & BLIND)
+    return _with_expiry(sibling, min(sibling.kind + BY_BUCKET, below_next_change), expiry_ms)
+
+
+def _with_expiry(sibling: Sibling, kind: int, expiry_ms: int) -> Sibling:
+    return Sibling(
+        sibling.actor,
+        sibling.counter,
+        sibling.time,
+        sibling.value,
+        sibling.content_type,
+        min(kind, KIND_MAX),
+        expiry_ms,
+        sibling.operation,
+        sibling.ended,
+        sibling.deleted,
+    )

@@ -1,0 +1,250 @@
+"""Makes several attempts at one write count as one."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+from xxhash import xxh3_64_intdigest
+
+from quorate.base.limits import (
+    CLOCK_SKEW_MAX_MS,
+    ENDED_CEILING,
+    ENDED_MAX,
+    READ_OPERATIONS_MIN,
+    REQUEST_TIMEOUT_MAX_MS,
+)
+from quorate.dynamo.versions.dotted_version_vectors import by_time, winner
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.dynamo.versions.record import (
+    TOMBSTONE,
+    Actor,
+    Context,
+    Record,
+    Sibling,
+)
+from quorate.dynamo.versions.record_types import BLIND
+from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
+from quorate.node.retries.retention import is_long, is_time, still_needed
+from quorate.node.versions.losers import LOSER, has_loser, is_loser, without_losers
+from quorate.node.versions.write_rules import Rules
+
+_NAME_BITS: Final = 40
+_DOT_PREFIX: Final = 0x7A11ED
+_OPERATION_PREFIX: Final = 0x7A11EE
+
+
+def expiry_rank(sibling: Sibling) -> tuple[int, bool, int]:
+    """Of several lifetimes of one value the greatest counts. The kind has the count of its changes."""
+    return (sibling.kind, sibling.expiry_ms == 0, sibling.expiry_ms)
+
+
+def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
+    """As many of these operations as an event remembers, each once. Ids of clients are kept first: the attempts of a
+    write that was retried can arrive much later than the writes that derived names stand for.
+
+    With the time of a retry, all those ids stay, and the latest time comes last (`retries`).
+    """
+    entries = dict.fromkeys(ended)
+    entries.pop(LOSER, None)
+    once = tuple(entries)
+    latest_retry = 0
+    for one in once:
+        if is_time(one) and one > latest_retry:
+            latest_retry = one
+    if not latest_retry:
+        return _short_list(once)
+    once = tuple([one for one in once if not is_time(one)])
+    short = set(_short_list(once))
+    return (*[one for one in once if one in short or not is_derived(one)][1 - ENDED_CEILING :], latest_retry)
+
+
+def with_needed_retries(sibling: Sibling, now_ms: int, rules: Rules) -> Sibling:
+    """A new `sibling`, without the retries whose attempts have all arrived."""
+    if not is_long(sibling.ended):
+        return sibling
+    return replace(sibling, ended=latest_of(still_needed(sibling.ended, now_ms, rules)))
+
+
+def _short_list(once: tuple[int, ...]) -> tuple[int, ...]:
+    if len(once) <= ENDED_MAX:
+        return once
+    derived = [one for one in once if is_derived(one)]
+    spared = [one for one in derived if names_operation(one)][-READ_OPERATIONS_MIN:]
+    dropped = [one for one in derived if one not in spared][: len(once) - ENDED_MAX]
+    gone = {*dropped, *spared}
+    kept = {*[one for one in once if one not in gone][-ENDED_MAX:], *spared}
+    return tuple([one for one in once if one in kept])
+
+
+def name_of_put(sibling: Sibling) -> int:
+    """The operation id of a value, or else one that is derived from its dot.
+
+    A command that takes the value ends this operation, and a second round of its put continues under it. Readers then
+    treat that round as a late attempt (`representatives`), so the value does not return.
+    """
+    return sibling.operation or name_of_dot(sibling.actor, sibling.counter)
+
+
+def name_of_dot(actor: Actor, counter: int) -> int:
+    digest = xxh3_64_intdigest(f"{actor}:{end_of_block(counter)}".encode())
+    return _DOT_PREFIX << _NAME_BITS | digest >> 64 - _NAME_BITS
+
+
+def name_of_operation(operation: int) -> int:
+    """Ends all attempts at a write, as its id does. But in `Sibling.ended` it does not push out the ids of retries."""
+    return _OPERATION_PREFIX << _NAME_BITS | xxh3_64_intdigest(b"", operation) >> 64 - _NAME_BITS
+
+
+def as_listed(names: list[int]) -> list[int]:
+    """The name of a dot gets an operation's name, for which a list of ids has room."""
+    return [name_of_operation(one) if one >> _NAME_BITS == _DOT_PREFIX else one for one in names]
+
+
+def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool) -> list[int]:
+    """The names of those writes that may still have a second round or a retry, for a write that builds on them."""
+    names = []
+    for one in siblings:
+        if one.operation and not is_derived(one.operation):
+            names.append(name_of_operation(one.operation))  # A partition can hold back an attempt for any time.
+        elif not _is_recent(one.time, now_ms):
+            continue
+        elif is_derived(one.operation):
+            names.append(one.operation)
+        elif one.kind != TOMBSTONE and (last_write_wins or one.kind & BLIND) and not one.origin:
+            names.append(name_of_dot(one.actor, one.counter))
+    return names
+
+
+def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write_wins: bool) -> Context:
+    """`seen`, which also ends the unfinished puts whose values its client has read."""
+    siblings, known = ([], {}) if record is None else (record.siblings, record.clock)
+    # In other cases, a value that is gone here was replaced with a context, and that write has named it.
+    may_have_lost = last_write_wins or any(one.kind & BLIND or one.kind == TOMBSTONE for one in siblings)
+    names: list[int] = []
+    lacks_one = False
+    for actor in seen.clock if seen.shown is None else seen.shown:
+        counter = seen.clock.get(actor, 0)
+        held = [one for one in siblings if one.actor == actor and one.counter == counter]
+        names += unfinished_puts(held, now_ms, last_write_wins)
+        if counter and not held:
+            lacks_one = True
+            if (may_have_lost or known.get(actor, 0) < counter) and _is_recent(seen.time, now_ms):
+                names.append(name_of_dot(actor, counter))
+    if lacks_one:
+        names += map(name_of_operation, seen.operations)
+    return replace(seen, ended=latest_of((*seen.ended, *as_listed(names)))) if names else seen
+
+
+def _is_recent(time: int, now_ms: int) -> bool:
+    return now_ms - (time >> LOGICAL_BITS) < REQUEST_TIMEOUT_MAX_MS + CLOCK_SKEW_MAX_MS
+
+
+def is_derived(operation: int) -> bool:
+    """True if no client has chosen this id."""
+    return operation >> _NAME_BITS in (_DOT_PREFIX, _OPERATION_PREFIX) or is_time(operation)
+
+
+def is_later_attempt(sibling: Sibling) -> bool:
+    """True for a retry or a second round: its write may have had another dot before."""
+    operation = sibling.operation
+    return operation != 0 and (sibling.counter % BLOCK != 1 or operation in sibling.ended or is_derived(operation))
+
+
+def names_operation(name: int) -> bool:
+    return name >> _NAME_BITS == _OPERATION_PREFIX
+
+
+def representatives(siblings: list[Sibling]) -> list[Sibling]:
+    """For each of `siblings` the one by which readers go in its place; mostly itself.
+
+    Siblings of one operation id are one write that was retried through another coordinator. The one with the greatest
+    lifetime stands for all, then the one with the highest dot. If another sibling has put an end to a write
+    (`Sibling.ended`), it stands for each attempt at it.
+
+    Writes that were retried side by side may have put an end to each other. So the later are asked before the earlier,
+    and one that has been ended by then comes last. It cannot end its own representative, so one is always left.
+
+    For a sibling that is `beaten`, readers go by the winner.
+    """
+    standing = without_losers(siblings)
+    found = _representatives(standing)
+    if len(standing) == len(siblings):
+        return found
+    shown = found[standing.index(winner(standing))]
+    return [shown if is_loser(one) else found[standing.index(one)] for one in siblings]
+
+
+def _representatives(siblings: list[Sibling]) -> list[Sibling]:
+    chosen: dict[int, Sibling] = {}
+    for sibling in siblings:
+        rival = chosen.get(sibling.operation)
+        if sibling.operation and (rival is None or expiry_rank(sibling) >= expiry_rank(rival)):
+            chosen[sibling.operation] = sibling
+    ends: dict[int, Sibling] = {}
+    if any(sibling.ends for sibling in siblings):
+        hidden: list[Sibling] = []
+        for sibling in sorted(siblings, key=by_time, reverse=True):
+            if sibling.operation in ends:
+                hidden.append(sibling)
+            else:
+                _note_ends(sibling, siblings, sibling.operation, ends)
+        for sibling in hidden:
+            _note_ends(sibling, siblings, _representative(sibling, chosen, ends).operation, ends)
+    return [_representative(sibling, chosen, ends) for sibling in siblings]
+
+
+def _note_ends(ending: Sibling, siblings: list[Sibling], spared: int, ends: dict[int, Sibling]) -> None:
+    ends.update({one: ending for one in ends_among(ending, siblings) if one != spared and one not in ends})
+
+
+def _representative(sibling: Sibling, chosen: dict[int, Sibling], ends: dict[int, Sibling]) -> Sibling:
+    representative = chosen.get(sibling.operation, sibling)
+    while representative.operation in ends:
+        ending = ends[representative.operation]
+        representative = chosen.get(ending.operation, ending)
+    return representative
+
+
+def ends_among(ending: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
+    """The operations that `ending` has ended, including those of `siblings` that it lists by name."""
+    ends, ended = ending.ends, ending.ended
+    for sibling in siblings:
+        if ended and sibling.operation and name_of_operation(sibling.operation) in ended:
+            ends += (sibling.operation,)
+    return ends
+
+
+def has_lost(record: Record, operation: int) -> bool:
+    """True if `record` holds the write `operation` only as `beaten`, and nobody has replaced it."""
+    if not has_loser(record.siblings) or has_operation(record, operation) is None:
+        return False
+    return not has_ended(record, operation) and all(
+        one.operation != operation for one in without_losers(record.siblings)
+    )
+
+
+def has_operation(record: Record, operation: int) -> Sibling | None:
+    """The standing sibling that the client's operation `operation` wrote, if any; never one for 0 (no id)."""
+    if operation != 0:
+        for sibling in reversed(record.siblings):
+            if sibling.operation == operation:
+                return sibling
+    return None
+
+
+def has_ended(record: Record, operation: int) -> bool:
+    """Was the client's operation `operation` done, and what it wrote replaced since, as far as `record` tells?"""
+    for sibling in record.siblings:
+        if sibling.ended and operation and operation != sibling.operation:  # noqa: SIM102 - the name costs more
+            if name_of_operation(operation) in sibling.ended:
+                return True
+    return lists_as_ended(record, operation)
+
+
+def lists_as_ended(record: Record, operation: int) -> bool:
+    """As `has_ended`, but not if a write has only named it because it had read its value (`unfinished_puts`)."""
+    for sibling in record.siblings:  # noqa: SIM110 - as in `version_vectors`
+        if operation != sibling.operation and operation in sibling.ends:
+            return True
+    return False

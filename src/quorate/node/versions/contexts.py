@@ -1,0 +1,164 @@
+"""Contexts: what a client has seen of a key."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from quorate.base.limits import (
+    CONTEXT_ENTRIES_MAX,
+    ENDED_MAX,
+)
+from quorate.dynamo.versions.aliases import alias_of
+from quorate.dynamo.versions.dotted_version_vectors import by_time
+from quorate.dynamo.versions.record import (
+    EMPTY_CONTEXT,
+    Actor,
+    Context,
+    Record,
+    Sibling,
+    VersionVector,
+)
+from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block, join
+from quorate.node.crdt.elements import latest_time
+from quorate.node.crdt.merge import before_each, unseen_elements
+from quorate.node.retries.attempts import (
+    latest_of,
+    name_of_operation,
+    representatives,
+)
+from quorate.node.versions.losers import unmarked
+
+
+def context_of(record: Record | None, key_hash: int = 0) -> Context:
+    """What someone who reads `record` has seen: a put with this context replaces all of its siblings."""
+    if record is None:
+        return EMPTY_CONTEXT
+    siblings, elements = record.siblings, record.elements
+    if len(siblings) == 1 and not elements:
+        return Context(record.clock, siblings[0].time, key_hash, unmarked(siblings[0]).ended)
+    time = latest_time(elements)
+    for sibling in siblings:
+        time = max(time, sibling.time)
+    return Context(record.clock, time, key_hash, _ended_by(siblings) if siblings else ())
+
+
+def client_context(record: Record, key_hash: int) -> Context:
+    """`context_of` for a client of an always-writable bucket, which may write with it after a second round."""
+    siblings, clock = record.siblings, record.clock
+    if len(siblings) != 1 or record.elements:
+        return with_shown(context_of(record, key_hash), siblings)
+    only = siblings[0]
+    shown, operation = None if len(clock) == 1 else (only.actor,), only.operation
+    return Context(clock, only.time, key_hash, unmarked(only).ended, (), shown, (operation,) if operation else ())
+
+
+def with_shown(context: Context, siblings: list[Sibling]) -> Context:
+    """`context` for a client that has seen `siblings`, and none of the other values in its clock."""
+    clock = context.clock
+    if not siblings:
+        return Context(clock, context.time, context.key_hash, context.ended, context.marks, () if clock else None)
+    actors = {sibling.actor: None for sibling in siblings}
+    shows_all = len(actors) == len(clock) and actors.keys() == clock.keys()
+    shown = None if shows_all else tuple(actors)[:CONTEXT_ENTRIES_MAX]
+    return Context(clock, context.time, context.key_hash, context.ended, context.marks, shown, operations_of(siblings))
+
+
+def operations_of(siblings: list[Sibling]) -> tuple[int, ...]:
+    """The operation ids of the latest of them."""
+    return tuple([one.operation for one in sorted(siblings, key=by_time) if one.operation][-ENDED_MAX:])
+
+
+def without_unread_strings(seen: Context) -> Context:
+    """`seen` with a clock that leaves out `Context.unread`."""
+    return replace(seen, clock=before_last_events(seen.clock, seen.unread), unread=()) if seen.unread else seen
+
+
+def before_last_events(clock: VersionVector, actors: tuple[Actor, ...]) -> VersionVector:
+    lowered = {actor: end_of_block(counter) - BLOCK if actor in actors else counter for actor, counter in clock.items()}
+    return {actor: counter for actor, counter in lowered.items() if counter}
+
+
+def without_unseen_rounds(record: Record | None, seen: Context) -> Context:
+    """`seen` without the puts that stand in `record` as second rounds, and whose values its client has never seen.
+
+    A concurrent write had replaced their first rounds before the client read the key. `record` still covers those.
+    Nor has it seen the values that had expired.
+    """
+    seen = without_unread_strings(seen)
+    shown = seen.shown
+    if shown is None or record is None:
+        return seen
+    clock = seen.clock
+    for sibling in record.siblings:
+        actor = sibling.actor
+        known = clock.get(actor, 0)
+        if known < sibling.counter <= end_of_block(known) and actor not in shown:
+            clock = {**clock, actor: end_of_block(known) - BLOCK}
+            if not clock[actor]:
+                del clock[actor]
+    return seen if clock is seen.clock else replace(seen, clock=clock)
+
+
+def join_contexts(left: Context, right: Context) -> Context:
+    """What someone has seen who has seen both, of one key."""
+    ended = latest_of(left.ended + right.ended) if right.ended else left.ended
+    time, marks = max(left.time, right.time), left.marks + right.marks
+    return Context(join(left.clock, right.clock), time, left.key_hash or right.key_hash, ended, marks)
+
+
+def _ended_by(siblings: list[Sibling]) -> tuple[int, ...]:
+    ended = [operation for sibling in siblings for operation in sibling.ended]
+    return latest_of(tuple(ended)) if ended else ()
+
+
+def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_hash: int) -> Context:
+    """What the writer of `own`, a sibling of `record`, has seen after its put, if it had seen `seen` before. None: its
+    write has been replaced.
+
+    All that `record` knows but the siblings that the writer was never shown, so that it does not replace them next
+    time. A version vector can say that, since a sibling is the last event of its actor (`actor.unobstructed`); and who
+    sees an event sees all that it had replaced.
+    """
+    if own is not None:
+        seen = {**seen, own.actor: own.counter}
+    seen = with_all_attempts(record, Context(seen, 0)).clock
+    clock = dict(record.clock)
+    shown = []
+    for sibling in record.siblings:
+        if end_of_block(seen.get(sibling.actor, 0)) >= sibling.counter:
+            shown.append(sibling)
+            continue
+        before = end_of_block(sibling.counter) - BLOCK
+        clock.pop(alias_of(sibling.actor, sibling.counter), None)
+        if not before:
+            clock.pop(sibling.actor, None)
+        elif clock.get(sibling.actor, 0) > before:  # Siblings from data format 1 may share an actor.
+            clock[sibling.actor] = before
+    if record.elements:
+        clock = before_each(unseen_elements(record.elements, seen), clock)
+    return with_shown(Context(clock, context_of(record).time, key_hash, _ended_by(shown)), shown)
+
+
+def with_all_attempts(record: Record, seen: Context) -> Context:
+    """`seen`, with all siblings that are attempts at writes of which it covers one, or the end: each write is one,
+    however often it was retried."""
+    siblings = record.siblings
+    if len(siblings) < 2 and not seen.ended:
+        return seen
+    clock = seen.clock
+    known = set(seen.ended)
+    known.update([sibling.operation for sibling in siblings if clock.get(sibling.actor, 0) >= sibling.counter])
+    known.discard(0)
+    attempts = {}
+    unseen: list[Actor] = []  # A later sibling of such an actor cannot be covered alone (`dynamo.versions.aliases`).
+    for sibling, representative in zip(siblings, representatives(siblings), strict=True):
+        if clock.get(sibling.actor, 0) < sibling.counter and (
+            sibling.operation in known
+            or (sibling.operation and name_of_operation(sibling.operation) in known)
+            or clock.get(representative.actor, 0) >= representative.counter
+        ):
+            if sibling.actor not in unseen:
+                attempts[sibling.actor] = sibling.counter
+        elif clock.get(sibling.actor, 0) < sibling.counter:
+            unseen.append(sibling.actor)
+    return Context({**clock, **attempts}, seen.time, seen.key_hash, seen.ended, seen.marks) if attempts else seen
