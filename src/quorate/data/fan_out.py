@@ -57,9 +57,9 @@ class _FanOut:
         self._start_some(done)
 
     def _start_some(self, done: Callable[[None], None]) -> None:
-        turn_ends = self._started + _STARTED_PER_TURN
+        step_ends = self._started + _STARTED_PER_TURN
         while self._started < len(self._items) and not self.errors and self._in_flight() < self._in_flight_max():
-            if self._started == turn_ends and self._scheduler is not None:
+            if self._started == step_ends and self._scheduler is not None:
                 self._scheduler.call_soon(partial(self._start_some, done))
                 return
             self._started += 1

@@ -34,7 +34,7 @@ from quorate.storage.element_types import Elements
 T = TypeVar("T")
 
 _ASK_AGAIN_MS: Final = 100
-_NO_TURN: Final = "the coordinator of a key did not answer, and nothing was written"
+_NO_LOCK: Final = "the coordinator of a key did not answer, and nothing was written"
 _COPIED: Final = "the value was copied, but may still be in the old key; read both keys"
 _IN_BOTH: Final = "the value was copied, and is still in the old key too"
 _RACED: Final = Failure("unknown", "another client may have taken the same value")
@@ -48,10 +48,10 @@ async def run(session: Session, source: Key, target: Key, body: Callable[[Sessio
         return await atomically_if_possible(session, [source, target], body)
     require_lasting_kind(session.store, [source, target])
     require_writable(session.store, [source, target])
-    return await _with_claims(session, source, [source, target], body)
+    return await _with_locks(session, source, [source, target], body)
 
 
-async def in_turn(session: Session, key: Key, body: Callable[[Session], Operation[T]], ends_ms: float) -> T:
+async def with_lock(session: Session, key: Key, body: Callable[[Session], Operation[T]], ends_ms: float) -> T:
     """Lock `key`, and run `body`, which reads and then writes it. Waits for the lock until about `ends_ms`.
 
     If the lock has expired, the write fails. The lock needs no majority and no other region, so the write must be one
@@ -59,7 +59,7 @@ async def in_turn(session: Session, key: Key, body: Callable[[Session], Operatio
     """
     session.lock_token = token = _new_token(session)
     try:
-        await claim_target(session, key, ends_ms)
+        await lock_target(session, key, ends_ms)
         result = await body(session)
     except Exception:
         await _release(session, [key], token)
@@ -70,25 +70,25 @@ async def in_turn(session: Session, key: Key, body: Callable[[Session], Operatio
     return result
 
 
-async def claim_target(session: Session, key: Key, ends_ms: float = 0) -> None:
+async def lock_target(session: Session, key: Key, ends_ms: float = 0) -> None:
     """Take or renew the session's lock on `key`. If the lock had expired, others may have written the key since."""
-    await _claim(session, key, Change(LOCK_TARGET, b"", session.lock_token), ends_ms)
+    await _lock(session, key, Change(LOCK_TARGET, b"", session.lock_token), ends_ms)
 
 
 def _new_token(session: Session) -> int:
     return int(session.database.random() * 2**53) or 1
 
 
-async def _with_claims(session: Session, source: Key, keys: list[Key], body: Callable[[Session], Operation[T]]) -> T:
+async def _with_locks(session: Session, source: Key, keys: list[Key], body: Callable[[Session], Operation[T]]) -> T:
     token = _new_token(session)
     asked: list[Key] = []
     try:
         for key in sorted(keys):  # All moves lock their keys in the same order, to avoid deadlocks.
             asked.append(key)
-            lock_token = Change(LOCK_SOURCE if key == source else LOCK_TARGET, b"", token)
-            answer = await _claim(session, key, lock_token)
+            request = Change(LOCK_SOURCE if key == source else LOCK_TARGET, b"", token)
+            answer = await _lock(session, key, request)
             if key == source and session.coordinates_edits(key):
-                session.claimed = key, answer.context.clock
+                session.locked_source = key, answer.context.clock
         result = await body(session)
     except Exception:
         await _release(session, asked, token)
@@ -100,10 +100,10 @@ async def _with_claims(session: Session, source: Key, keys: list[Key], body: Cal
     return result
 
 
-async def _claim(session: Session, key: Key, lock_token: Change, ends_ms: float = 0) -> PutResult:
-    while isinstance(answer := await _ask(session, key, lock_token), Failure):
+async def _lock(session: Session, key: Key, request: Change, ends_ms: float = 0) -> PutResult:
+    while isinstance(answer := await _ask(session, key, request), Failure):
         if answer.kind == "unknown":
-            raise Failed(replace(answer, kind="unavailable", message=_NO_TURN))
+            raise Failed(replace(answer, kind="unavailable", message=_NO_LOCK))
         if answer.kind != "overloaded" or session.database.clock.monotonic_ms() >= ends_ms or not session.connected:
             raise Failed(answer)
         await session.pause(answer.retry_after_ms or _ASK_AGAIN_MS)
@@ -119,7 +119,7 @@ async def _ask(session: Session, key: Key, change: Change) -> PutResult | Failur
 
 async def _release(session: Session, keys: list[Key], token: int) -> list[Key]:
     """Release the locks, and return the keys whose locks had not expired."""
-    session.claimed, session.lock_token = None, 0
+    session.locked_source, session.lock_token = None, 0
     answers = {key: await _ask(session, key, Change(RELEASE, b"", token)) for key in reversed(keys)}
     return [key for key, answer in answers.items() if isinstance(answer, PutResult) and answer.outcomes[0]]
 

@@ -81,7 +81,7 @@ class Session:
         """Returns True once the client of a pop or GETDEL has given up. The store then removes nothing for it."""
         self.mark_suffices = False
         """True if a commit of several keys needs no completion record, because its commit record lasts long enough."""
-        self.claimed: tuple[Key, VersionVector] | None = None
+        self.locked_source: tuple[Key, VersionVector] | None = None
         """The source key of a move, and the writes that a read of it must include."""
         self.lock_token = 0
         """The token of the lock that this session's writes require, or 0."""
@@ -174,11 +174,11 @@ class Session:
     async def get_before_write(self, key: Key) -> GetResult:
         """Read from enough replicas that a write can be based on the result."""
         properties = self.store.bucket_properties(key[0])
-        if self.claimed is None or self.claimed[0] != key:
+        if self.locked_source is None or self.locked_source[0] != key:
             self.read_before_write = found = await self.get(key, properties.r_before_write)
             return found
         found = await self.get(key, max(properties.r_before_write, majority(properties.n)))
-        if found.found and not descends(found.context.clock, self.claimed[1]):
+        if found.found and not descends(found.context.clock, self.locked_source[1]):
             raise Failed(_BEHIND)
         return found
 

@@ -56,7 +56,7 @@ async def put(session: Session, request: PutRequest) -> PutResult:
         if await _has_grown_from(session, request, found, write):
             # The writer has not seen the other members, so its context must not cover them.
             return PutResult(Context({}, found.context.time, found.context.key_hash), 1)
-        began_ms = _start_of_lifetime(session, request, found)
+        began_ms = _start_of_ttl(session, request, found)
         if began_ms is None or not await _holds(session, found, write):
             raise Failed(Failure("unknown", FORGOTTEN))
         write = await _as_changes(session, request, began_ms, is_register)
@@ -131,7 +131,7 @@ async def _has_grown_from(session: Session, request: PutRequest, found: GetResul
     return (min(times) >> LOGICAL_BITS) + _AGE_STEP_MS >= session.now_ms() - age_of(request)
 
 
-def _start_of_lifetime(session: Session, request: PutRequest, found: GetResult) -> int | None:
+def _start_of_ttl(session: Session, request: PutRequest, found: GetResult) -> int | None:
     """Return when an attempt must have run to give the key its current expiry, or None if none can have."""
     now_ms = session.now_ms()
     if found.collection is None:

@@ -49,7 +49,7 @@ class Waiter(Protocol):
     """The Unix time at which the client began to wait. Zero for a client that only reads, and so competes with no
     other."""
 
-    def take_turn(self, line: Line) -> None:
+    def serve(self, line: Line) -> None:
         """Try to pop from `line.key`, and then call one of the line's `on_…` methods."""
 
 
@@ -83,7 +83,7 @@ class Line:
         self._waiters: dict[Waiter, None] = {}
         self._watch: Watch | None = None
         self._timer: Timer | None = None
-        self._in_turn = False
+        self._is_serving = False
         self._woken = False
         """True if the watch started the current attempt, and False if the timer did."""
 
@@ -94,19 +94,19 @@ class Line:
         # This client arrived earlier, but its first attempt took longer.
         if last is not None and waiter.since_ms < last.since_ms:
             self._waiters = dict.fromkeys(sorted(self._waiters, key=lambda one: one.since_ms))
-        if next(iter(self._waiters)) is not first and not self._in_turn:
+        if next(iter(self._waiters)) is not first and not self._is_serving:
             self._wait()
 
     def remove(self, waiter: Waiter) -> None:
         was_first = next(iter(self._waiters), None) is waiter
         self._waiters.pop(waiter, None)
-        if was_first and not self._in_turn:
+        if was_first and not self._is_serving:
             self._wait()
 
     def on_nothing(self, seen: Context) -> None:
         """Report that the attempt has found nothing in the version `seen`."""
         is_undecided = self._woken and seen.clock == self._seen.clock
-        self._seen, self._in_turn = seen, False
+        self._seen, self._is_serving = seen, False
         if is_undecided and self._waiters:
             self._set_timer(_UNDECIDED_MS)
         else:
@@ -114,12 +114,12 @@ class Line:
 
     def on_left(self) -> None:
         """Report that the client has left the line. There may be something for the next one."""
-        self._in_turn = False
+        self._is_serving = False
         self._wait()
 
     def on_failed(self) -> None:
         """Report that the attempt could not read or write the key."""
-        self._in_turn = False
+        self._is_serving = False
         if self._waiters:
             self._set_timer(POLL_MS)
         else:
@@ -130,20 +130,20 @@ class Line:
             self._close()
             return
         if self._watch is None:
-            self._watch = self._lines.store.transactions().watch(self.key, lambda: self._begin_turn(woken=True))
+            self._watch = self._lines.store.transactions().watch(self.key, lambda: self._serve_first(woken=True))
         self._watch.wait(self._seen, next(iter(self._waiters)).since_ms)
         if self._timer is None:  # Keep a running timer, or clients with short timeouts would postpone it for ever.
             self._set_timer(WATCH_RENEWAL_MS)
 
-    def _begin_turn(self, woken: bool = False) -> None:
-        if self._waiters and not self._in_turn:
+    def _serve_first(self, woken: bool = False) -> None:
+        if self._waiters and not self._is_serving:
             self._cancel_timer()
-            self._in_turn, self._woken = True, woken
-            next(iter(self._waiters)).take_turn(self)
+            self._is_serving, self._woken = True, woken
+            next(iter(self._waiters)).serve(self)
 
     def _set_timer(self, delay_ms: int) -> None:
         if self._timer is None:
-            self._timer = Timer(self._lines.scheduler, delay_ms, self._begin_turn)
+            self._timer = Timer(self._lines.scheduler, delay_ms, self._serve_first)
 
     def _cancel_timer(self) -> None:
         if self._timer is not None:

@@ -35,7 +35,7 @@ from quorate.data.transactions.runner import WatchedKeyChanged
 from quorate.dynamo.versions.record import Context
 
 EXEC: Final = b"EXEC"
-_COMMANDS_PER_TURN: Final = 1_024
+_COMMANDS_PER_STEP: Final = 1_024
 _IN_THE_MIDDLE: Final = (
     "nothing was done: '{}' cannot be part of a transaction, and cannot be moved out of this one. That holds for KV "
     "commands, commands on all keys, and commands that also name a key of an always-writable bucket. "
@@ -102,7 +102,7 @@ def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: 
     if not connection.store.serves:
         connection.reply(replies.failure(NOT_SERVING))
         return
-    if len(commands) <= _COMMANDS_PER_TURN:
+    if len(commands) <= _COMMANDS_PER_STEP:
         _start(commands, finished(_plan(connection, commands, watched)), watched, connection)
         return
 
@@ -116,16 +116,16 @@ def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: 
     connection.run_in_order(Command("exec", handler_of(prepare), 1, 1, "", WRITE), [EXEC])
 
 
-def _ends_turn(count: int) -> bool:
-    return count > 0 and not count % _COMMANDS_PER_TURN
+def _ends_step(count: int) -> bool:
+    return count > 0 and not count % _COMMANDS_PER_STEP
 
 
 def _held_bytes(commands: list[list[bytes]]) -> Divided[int]:
     held_bytes = 0
-    for begin in range(0, len(commands), _COMMANDS_PER_TURN):
+    for begin in range(0, len(commands), _COMMANDS_PER_STEP):
         if begin:
             yield
-        held_bytes += sum(map(held_bytes_of, commands[begin : begin + _COMMANDS_PER_TURN]))
+        held_bytes += sum(map(held_bytes_of, commands[begin : begin + _COMMANDS_PER_STEP]))
     return held_bytes
 
 
@@ -157,7 +157,7 @@ def _uses_of(connection: RespConnection, commands: list[list[bytes]]) -> Divided
     known: set[bytes] = set()
     transactional: set[bytes] = set()
     for place, arguments in enumerate(commands):
-        if _ends_turn(place):
+        if _ends_step(place):
             yield
         command = table.get(arguments[0]) or table.get(arguments[0].upper())
         if command is None:
@@ -218,7 +218,7 @@ def _transaction_of(uses: dict[int, _Use], watching: bool) -> Divided[_Transacti
     """Select the commands of the transaction. Returns None if no transaction is needed."""
     found, blocks = _Transaction(), False
     for count, (place, use) in enumerate(uses.items()):
-        if _ends_turn(count):
+        if _ends_step(count):
             yield
         if use.takes_part:
             blocks = blocks or use.blocks
@@ -237,7 +237,7 @@ def _runs_first(
         return 0
     inside, later, first = set(transaction.places), _Uses(), 0
     for count, place in enumerate(reversed(uses)):
-        if _ends_turn(count):
+        if _ends_step(count):
             yield
         use = uses[place]
         if place in inside:
@@ -294,10 +294,10 @@ class _Batch:
         known: list[bytes] = []
         again: list[list[bytes]] = []
         instead = [EXEC]
-        for begin in range(0, len(places), _COMMANDS_PER_TURN):
+        for begin in range(0, len(places), _COMMANDS_PER_STEP):
             if begin:
                 yield
-            some = places[begin : begin + _COMMANDS_PER_TURN]
+            some = places[begin : begin + _COMMANDS_PER_STEP]
             if not is_complete:
                 again += [instead if place in self._bodies else self._commands[place] for place in some]
             bodies = [self._bodies.pop(place) for place in some if place in self._bodies]
@@ -316,7 +316,7 @@ class _Batch:
         places, table, clock = self._transaction.places, call.connection.server.commands, call.database.clock
 
         async def body(inside: Call) -> None:
-            turn_ends_ms = clock.monotonic_ms() + limits.ISOLATED_TURN_MS
+            step_ends_ms = clock.monotonic_ms() + limits.ISOLATED_TURN_MS
             for place in places:
                 arguments = self._commands[place]
                 self._keep(call, place, await execute(inside, table.all[arguments[0].upper()], arguments))
@@ -324,9 +324,9 @@ class _Batch:
                     raise CallerError(_TOO_MANY_REPLIES)
                 if self._bodies_bytes > limits.CLIENT_UNCOUNTED_BYTES and not call.connected:
                     raise CallerError("the connection is closed, maybe for lack of memory")
-                if clock.monotonic_ms() > turn_ends_ms:
+                if clock.monotonic_ms() > step_ends_ms:
                     await call.pause()
-                    turn_ends_ms = clock.monotonic_ms() + limits.ISOLATED_TURN_MS
+                    step_ends_ms = clock.monotonic_ms() + limits.ISOLATED_TURN_MS
 
         failure = await call.outcome(until_known(call, self._transaction.keys, body, self._watched))
         if failure is not None:

@@ -99,7 +99,7 @@ class BlockedClient:
         self._leaving: dict[Key, tuple[Line, bool]] = {}
         """The lines that the client has yet to leave, each with whether the client is being served there."""
         self._step_is_due = False
-        self._turns: deque[Line] = deque()
+        self._serving: deque[Line] = deque()
         """The lines that are serving this client now. The next attempt uses the first."""
         self._pop: Pop[Taken] | None = None
         """The attempt in flight, until its elements are delivered or requeued."""
@@ -130,17 +130,17 @@ class BlockedClient:
         elif not ready:
             self._leave_lines()
             self._advance_later(POLL_MS)
-        elif self._turns:
-            self._use_turn()
+        elif self._serving:
+            self._attempt_in_line()
         elif not self._lines:
             self._attempt(self._request.keys)
 
-    def take_turn(self, line: Line) -> None:
+    def serve(self, line: Line) -> None:
         if line.key in self._leaving:
             self._leaving[line.key] = (line, True)
             self._leave(line.key)
         else:
-            self._turns.append(line)
+            self._serving.append(line)
             self._proceed()
 
     def wake(self) -> None:
@@ -156,7 +156,7 @@ class BlockedClient:
             self._end_attempt()
             self._finish(reply)
         else:
-            self._put_back()
+            self._requeue()
 
     def _may_deliver(self) -> bool:
         connection = self._connection
@@ -180,16 +180,16 @@ class BlockedClient:
             self._refusal = replies.failure(IN_DOUBT)
         self._finish(self._refusal)
 
-    def _use_turn(self) -> None:
+    def _attempt_in_line(self) -> None:
         left_ms = self._yields_until_ms - self._server.clock.monotonic_ms()
         if left_ms > 0:
-            places = [place for place, line in enumerate(self._turns) if line.key == self._preferred]
+            places = [place for place, line in enumerate(self._serving) if line.key == self._preferred]
             if not places:
                 self._advance_later(left_ms)
                 return
-            self._turns.rotate(-places[0])
+            self._serving.rotate(-places[0])
             self._yields_until_ms = 0.0
-        self._attempt([self._turns[0].key])
+        self._attempt([self._serving[0].key])
 
     def _attempt(self, keys: list[Key]) -> None:
         self._pop = Pop(self._call, [*keys, *self._request.other_keys], self._dismiss)
@@ -224,7 +224,7 @@ class BlockedClient:
     def _on_attempt(self, result: Taken | Failure | None) -> None:
         if isinstance(result, Taken) and self._refusal:
             self._leave_lines()
-            self._put_back()
+            self._requeue()
         elif isinstance(result, Taken):
             self._reply = result.reply
             self._call.hold(len(result.reply))
@@ -254,8 +254,8 @@ class BlockedClient:
         elif not (may_pass and self._waited) or now_ms - self._failing_since_ms > limits.ISOLATED_MS_MAX:
             self._finish(replies.failure(failure))
         else:
-            if self._turns:
-                self._turns.popleft().on_failed()
+            if self._serving:
+                self._serving.popleft().on_failed()
             self._advance_later(0 if self._lines else POLL_MS)
 
     def _wait(self) -> None:
@@ -268,8 +268,8 @@ class BlockedClient:
             if self._ends_ms is not None:
                 left_ms = max(0.0, self._ends_ms - server.clock.monotonic_ms())
                 self._deadline = Timer(server.scheduler, left_ms, self._on_deadline)
-        if self._turns:
-            line = self._turns.popleft()
+        if self._serving:
+            line = self._serving.popleft()
             line.on_nothing(self._seen[line.key])
         elif not self._lines:
             self._joining.extend(self._seen.items())
@@ -306,11 +306,11 @@ class BlockedClient:
         self._timed_out = True
         self.advance()
 
-    def _put_back(self) -> None:
+    def _requeue(self) -> None:
         assert self._pop is not None, "it has taken something"
-        self._pop.put_back(self._on_put_back)
+        self._pop.put_back(self._on_requeued)
 
-    def _on_put_back(self) -> None:
+    def _on_requeued(self) -> None:
         self._end_attempt()
         self._finish(self._refusal)
 
@@ -320,10 +320,10 @@ class BlockedClient:
         self._pop = None
 
     def _leave_lines(self) -> None:
-        turns = {line.key: (line, True) for line in self._turns}
-        self._leaving.update({line.key: (line, False) for line in self._lines if line.key not in turns} | turns)
+        serving = {line.key: (line, True) for line in self._serving}
+        self._leaving.update({line.key: (line, False) for line in self._lines if line.key not in serving} | serving)
         self._lines.clear()
-        self._turns.clear()
+        self._serving.clear()
         self._joining.clear()
         self._leave_some()
 
@@ -334,9 +334,9 @@ class BlockedClient:
             self._proceed()
 
     def _leave(self, key: Key) -> None:
-        line, has_turn = self._leaving.pop(key)
+        line, is_served = self._leaving.pop(key)
         line.remove(self)
-        if has_turn:
+        if is_served:
             line.on_left()
 
     def _finish(self, reply: bytes) -> None:

@@ -42,7 +42,7 @@ from quorate.node.store import Store
 from quorate.node.users.users import NOTHING, Account
 
 NO_ROOM: Final = "requests of other clients take up all memory for large values; retry later"
-_ERROR_MARK: Final = 45  # "-"
+_ERROR_PREFIX: Final = 45  # "-"
 _HALF_CLOSED_MS: Final = 500.0
 """A client that has half-closed its connection may still read. After a reply this slow, assume that it has timed
 out."""
@@ -727,7 +727,7 @@ class RespConnection(Client):
         usage.total_ms += duration_ms
         if duration_ms >= _HALF_CLOSED_MS:
             self.has_timed_out(duration_ms)  # Remember the timeout for the pops that follow in the pipeline.
-        if len(body) > 0 and body[0] == _ERROR_MARK:
+        if len(body) > 0 and body[0] == _ERROR_PREFIX:
             usage.failed += 1
         log = self.server.command_log
         if log.is_slow(duration_ms):

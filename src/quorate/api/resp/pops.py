@@ -147,7 +147,7 @@ class _PlainPop(Generic[R]):
             self._reply(result)
 
 
-def can_put_back(call: Call, keys: Sequence[Key]) -> bool:
+def can_requeue(call: Call, keys: Sequence[Key]) -> bool:
     """True if a pop from these keys runs as a transaction of its own, and so can be undone."""
     return call.workspace is None and call.spans(keys)
 
@@ -222,7 +222,7 @@ async def taking(call: Call, keys: Sequence[Key], take: Callable[[Call], Operati
     await _until_next(call)
     if call.workspace is None and all(map(call.coordinates_edits, keys)):
         return await _take_always_writable(call, keys, take)
-    if not can_put_back(call, keys):
+    if not can_requeue(call, keys):
         return await _take_for_good(call, take)
     result: R | Failure | None = await steps.Wait(lambda resume: _PlainPop(call, keys, resume).start(take))
     if isinstance(result, Failure):
@@ -233,7 +233,7 @@ async def taking(call: Call, keys: Sequence[Key], take: Callable[[Call], Operati
 
 async def from_first(call: Call, keys: Sequence[Key], kind: bytes, last: bool, count: int) -> queues.Popped | None:
     """Pop from the first of these keys that has elements."""
-    will_undo = can_put_back(call, keys)
+    will_undo = can_requeue(call, keys)
 
     async def take(inside: Call) -> queues.Popped | None:
         for at, key in enumerate(keys):
@@ -259,7 +259,7 @@ async def take_value(call: Call, key: Key) -> bytes | None:
         return await take(inside)
 
     await _until_next(call)
-    if can_put_back(call, [key]):
+    if can_requeue(call, [key]):
         return await until_known(call, [key], unless_left)
     with _in_flight(call):
         return await take(call)

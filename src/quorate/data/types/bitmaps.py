@@ -25,7 +25,7 @@ _CHUNK_BYTES: Final = 1 << 20
 FIELDS_PER_TURN: Final = 1_024
 
 
-class Span(NamedTuple):
+class BitRange(NamedTuple):
     """A range of a string, in bytes or bits. Both ends are inclusive, and negative ones count from the end."""
 
     first: int = 0
@@ -66,7 +66,7 @@ def _chunks(bits: range) -> list[tuple[int, int]]:
     return [(at, min(8 * _CHUNK_BYTES, bits.stop - at)) for at in bits[:: 8 * _CHUNK_BYTES]]
 
 
-async def count(session: Session, key: Key, span: Span) -> int:
+async def count(session: Session, key: Key, span: BitRange) -> int:
     """Count the bits that are 1."""
     value = await strings.get(session, key) or b""
     total = 0
@@ -77,7 +77,7 @@ async def count(session: Session, key: Key, span: Span) -> int:
     return total
 
 
-async def position(session: Session, key: Key, bit: int, span: Span, open_ended: bool) -> int:
+async def position(session: Session, key: Key, bit: int, span: BitRange, open_ended: bool) -> int:
     """Return the position of the first bit with this value, or -1. If `open_ended`, the string is followed by zeros."""
     value = await strings.get(session, key)
     if value is None:
@@ -106,7 +106,7 @@ async def apply(session: Session, key: Key, fields: Sequence[Field]) -> list[int
 
     async def change(inside: Session) -> list[int | None]:
         value = bytearray((await strings.get(inside, key) or b"").ljust(size, b"\0"))
-        restarts_ttl = await _has_buckets_lifetime(inside, key)
+        restarts_ttl = await _has_buckets_ttl(inside, key)
         results = await slices.collected(inside, (_apply(value, field) for field in fields), FIELDS_PER_TURN)
         await strings.edit(inside, key, lambda _: bytes(value), creates=True, rewrites=restarts_ttl)
         return results
@@ -114,7 +114,7 @@ async def apply(session: Session, key: Key, fields: Sequence[Field]) -> list[int
     return await atomically(session, [key], change)
 
 
-async def _has_buckets_lifetime(session: Session, key: Key) -> bool:
+async def _has_buckets_ttl(session: Session, key: Key) -> bool:
     """True if the key uses its bucket's TTL, so that even a write that changes no bit changes its expiry."""
     found = await session.get(key)
     expires = any(one.expiry_ms for one in found.siblings)

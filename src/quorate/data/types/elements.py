@@ -263,8 +263,8 @@ async def replace(session: Session, key: Key, kind: bytes, members: list[Member]
     else:
         changes = (*DELETE, *[Change(ASSIGN, kind + member, value) for member, value in members])
         _check_size(changes)
-    lifetime = (Change(ASSIGN, EXPIRY, expiry_ms),) if count and expiry_ms != BUCKET else ()
-    await session.put(PutRequest(*key, changes=changes + lifetime))
+    ttl_change = (Change(ASSIGN, EXPIRY, expiry_ms),) if count and expiry_ms != BUCKET else ()
+    await session.put(PutRequest(*key, changes=changes + ttl_change))
     return count
 
 

@@ -88,12 +88,12 @@ async def _adopt(
         return False
     await copied.update(session, builder, found.collection)
     expiry_ms = _expiry_in(session, source, found, target)
-    lifetime = () if expiry_ms == BUCKET else (Change(ASSIGN, EXPIRY, expiry_ms),)
+    ttl_change = () if expiry_ms == BUCKET else (Change(ASSIGN, EXPIRY, expiry_ms),)
     if there is None or session.is_register(target):
-        request = PutRequest(*target, changes=copied.adoption().changes() + lifetime)
+        request = PutRequest(*target, changes=copied.adoption().changes() + ttl_change)
         return (await session.put(replace(request, condition=ALWAYS if overwrite else IF_ABSENT))).done
     try:
-        await session.put(PutRequest(*target, changes=copied.adoption(there.context.clock).changes() + lifetime))
+        await session.put(PutRequest(*target, changes=copied.adoption(there.context.clock).changes() + ttl_change))
     except Failed as error:
         if error.failure.message != HAS_CHANGED or not (await _before_write(session, target)).found:
             raise
@@ -142,8 +142,8 @@ async def create(session: Session, request: PutRequest) -> bool:
     if request.changes:
         request = replace(request, changes=(ONLY_IF_ABSENT, *request.changes))
     else:
-        lifetime = () if request.ttl_ms == BUCKET else (Change(ASSIGN, EXPIRY, request.expiry_ms),)
-        changes = new_string(request.value, request.content_type) + lifetime
+        ttl_change = () if request.ttl_ms == BUCKET else (Change(ASSIGN, EXPIRY, request.expiry_ms),)
+        changes = new_string(request.value, request.content_type) + ttl_change
         request = PutRequest(request.bucket, request.key, changes=changes)
     try:
         await session.put(request)

@@ -120,7 +120,7 @@ async def store(session: Session, target: Key, kind: bytes, kinds: bytes, source
 
     while True:
         try:
-            return await moves.in_turn(session, target, attempt, ends_ms)
+            return await moves.with_lock(session, target, attempt, ends_ms)
         except Failed as error:
             if error.failure.message == LOCK_LAPSED:
                 last_read = None  # The write's condition was not tested.
@@ -142,7 +142,7 @@ async def _attempt(session: Session, key: Key, kind: bytes, source: Source, foun
         size, builder = len(members), built_trees.builder_of(session)
         assert builder is not None, "a node with pages has one"
         adoption = await built_trees.of_members(session, builder, key, kind, members, found)
-        await moves.claim_target(session, key)  # Renew the lock, which may have expired while the tree was built.
+        await moves.lock_target(session, key)  # Renew the lock, which may have expired while the tree was built.
         try:
             await session.put(PutRequest(*key, changes=adoption.changes()))
         except Failed as error:

@@ -135,7 +135,7 @@ class SetOptions(NamedTuple):
     """The options of Redis's SET."""
 
     ttl_ms: int = BUCKET
-    keep_lifetime: bool = False
+    keep_ttl: bool = False
     condition: int = ALWAYS
     test: Test | None = None
     get: bool = False
@@ -150,13 +150,13 @@ class SetOptions(NamedTuple):
 async def put_with(session: Session, key: Key, value: bytes, options: SetOptions) -> bool | bytes | None:
     """Run SET with options. Returns the old value if the options ask for it, or else whether the value was written."""
     _check(session, key, value, options.condition != ALWAYS or options.test is not None)
-    if options.keep_lifetime and session.coordinates_edits(key):
+    if options.keep_ttl and session.coordinates_edits(key):
         require(session.account, Need.READ, key[0])
         changes = (*(() if options.get else DELETE), Change(EXCHANGE, b"", value), KEEP)
         old = (await session.put(PutRequest(*key, changes=changes))).outcomes[-2]
         assert old is None or isinstance(old, bytes)
         return old if options.get else True
-    if options.test is not None or (options.keep_lifetime and options.condition != IF_ABSENT):
+    if options.test is not None or (options.keep_ttl and options.condition != IF_ABSENT):
         return await _put_after_read(session, key, value, options)
     if options.get:
         return await exchange(session, key, value, options.expiry(session.now_ms()), options.condition)
@@ -173,7 +173,7 @@ async def _put_after_read(session: Session, key: Key, value: bytes, options: Set
     if (options.condition == IF_PRESENT and not found.found) or (options.test and not options.test(old)):
         return old if options.get else False
     now_ms = session.now_ms()
-    expiry_ms = found.own_expiry_ms if options.keep_lifetime else options.expiry(now_ms)
+    expiry_ms = found.own_expiry_ms if options.keep_ttl else options.expiry(now_ms)
     if options.get:
         return await exchange(session, key, value, expiry_ms)
     return (await session.put(string_put(key, value, "", expiry_ms, now_ms))).done

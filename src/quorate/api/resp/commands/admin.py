@@ -1,10 +1,11 @@
-"""KV.WHERE, KV.KEYS, KV.STATUS, KV.STALENESS, KV.RING, KV.CLUSTER, KV.BUCKETS, KV.BUCKET, KV.DEFAULTS, KV.REPAIR:
-what tools and clients ask.
+"""KV commands with which tools and clients inspect and manage the cluster, such as KV.STATUS, KV.RING and KV.BUCKET.
 
 Documents are JSON in a bulk string, so that a new field breaks no client.
 """
 
 from __future__ import annotations
+
+from typing import Final
 
 import msgspec
 
@@ -19,7 +20,7 @@ from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data.tables import protection
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.node.store import KeysPage, KeysRequest
+from quorate.node.store import Admin, KeysPage, KeysRequest, RotationStep
 
 _RING_VERSION_MAX = (1 << 63) - 1
 _UNORDERED = b"UNORDERED"
@@ -155,6 +156,55 @@ _KEYS_OPTIONS: dict[bytes, Convert] = {
     b"TIMEOUT": time_limit,
 }
 
+
+def kv_level(connection: RespConnection, arguments: list[bytes]) -> None:
+    """KV.LEVEL SHOW | RAISE shows or raises the cluster's feature level."""
+    action = arguments[1].upper()
+    if action == b"SHOW":
+        connection.store.feature_level(connection.pending_reply().tell)
+    elif action == b"RAISE":
+        connection.store.raise_feature_level(connection.pending_reply().tell)
+    else:
+        raise CallerError("KV.LEVEL takes SHOW or RAISE")
+
+
+_STEPS: Final[dict[tuple[bytes, ...], RotationStep]] = {
+    (b"STATUS",): "status",
+    (b"BEGIN",): "begin",
+    (b"FINISH",): "finish",
+    (b"FINISH", b"NOW"): "finish now",
+}
+
+
+def kv_secret(connection: RespConnection, arguments: list[bytes]) -> None:
+    """KV.SECRET STATUS | BEGIN | FINISH [NOW] rotates the cluster's secret in steps. No reply contains a secret."""
+    step = _STEPS.get(tuple(argument.upper() for argument in arguments[1:]))
+    if step is None:
+        raise CallerError("KV.SECRET takes STATUS, BEGIN, or FINISH [NOW]")
+    connection.store.rotate_secret(step, connection.pending_reply().tell)
+
+
+PROGRESS_MS: Final = 200.0
+"""During a compaction, KV.COMPACT STATUS delays its reply by this long, so that clients can poll in a loop."""
+
+
+def kv_compact(connection: RespConnection, arguments: list[bytes]) -> None:
+    """KV.COMPACT START | STATUS. START begins a compaction of this node's store, and both return its progress."""
+    action, compactions = arguments[1].upper(), connection.server.compactions
+    if action not in (b"START", b"STATUS"):
+        raise CallerError("KV.COMPACT takes START or STATUS")
+    if compactions is None:  # The store is in memory.
+        connection.pending_reply().tell(Admin({"state": "done", "bytes_before": 0, "bytes": 0}))
+        return
+    if action == b"START":
+        compactions.request()
+    tell, progress = connection.pending_reply().tell, compactions.progress
+    if action == b"STATUS" and progress()["state"] == "compacting":
+        connection.server.scheduler.call_later(PROGRESS_MS, lambda: tell(Admin(progress())))
+    else:
+        tell(Admin(progress()))
+
+
 COMMANDS = [
     direct("kv.where", kv_where, 2, 2, "Where a key lives and what each replica holds", READ, "kv"),
     Command("kv.keys", kv_keys, 2, ANY_NUMBER, "A page of a bucket's keys", READ, group="kv"),
@@ -168,4 +218,7 @@ COMMANDS = [
     Command("kv.buckets", kv_buckets, 1, 1, "Buckets whose properties were set", ADMIN, group="kv"),
     Command("kv.bucket", kv_bucket, 2, 66, "Show or change a bucket's properties", ADMIN, group="kv"),
     Command("kv.defaults", kv_defaults, 1, 66, "Show or change the properties that buckets have", ADMIN, group="kv"),
+    Command("kv.level", kv_level, 2, 2, "Show or raise the cluster's feature level", ADMIN, group="kv"),
+    Command("kv.secret", kv_secret, 2, 3, "Change the cluster secret step by step", ADMIN, group="kv"),
+    Command("kv.compact", kv_compact, 2, 2, "Give back this node's disk space, and show progress", ADMIN, group="kv"),
 ]

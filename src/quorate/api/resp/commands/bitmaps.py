@@ -15,7 +15,7 @@ from quorate.api.resp.options import integer_amount
 from quorate.base.errors import CallerError
 from quorate.data import slices
 from quorate.data.types import bitmaps
-from quorate.data.types.bitmaps import Field, Span
+from quorate.data.types.bitmaps import BitRange, Field
 
 _GROUP: Final = "bitmap"
 _OFFSET_MAX: Final = (1 << 32) - 1
@@ -45,13 +45,13 @@ async def setbit(call: Call, arguments: list[bytes]) -> bytes:
     return replies.encode(old, call.resp3)
 
 
-def _span(arguments: list[bytes]) -> Span:
+def _span(arguments: list[bytes]) -> BitRange:
     """Parse `[start [end [BYTE | BIT]]]`."""
     unit = arguments[2].upper() if len(arguments) > 2 else b"BYTE"
     if len(arguments) > 3 or unit not in (b"BYTE", b"BIT"):
         raise CallerError("syntax error; only BYTE or BIT may follow the start and the end")
     first = integer_amount(arguments[0]) if arguments else 0
-    return Span(first, integer_amount(arguments[1]) if len(arguments) > 1 else -1, unit == b"BIT")
+    return BitRange(first, integer_amount(arguments[1]) if len(arguments) > 1 else -1, unit == b"BIT")
 
 
 async def bitcount(call: Call, arguments: list[bytes]) -> bytes:

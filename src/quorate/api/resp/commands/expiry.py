@@ -23,7 +23,7 @@ _UNIX_MS_MAX: Final = 1 << 46
 """Year 4199: a later expiry is a mistake in the unit."""
 _CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT, b"GT": IF_GREATER, b"LT": IF_LESS}
 
-_LIFETIMES_MAX: Final = {b"EX": TTL_S_MAX, b"PX": TTL_MS_MAX, b"EXAT": _UNIX_MS_MAX // 1000, b"PXAT": _UNIX_MS_MAX}
+_TTLS_MAX: Final = {b"EX": TTL_S_MAX, b"PX": TTL_MS_MAX, b"EXAT": _UNIX_MS_MAX // 1000, b"PXAT": _UNIX_MS_MAX}
 
 
 def invalid_time(command: bytes) -> str:
@@ -31,13 +31,13 @@ def invalid_time(command: bytes) -> str:
     return f"invalid expire time in '{command.decode().lower()}' command"
 
 
-def lifetime_options(command: bytes) -> dict[bytes, Convert]:
+def ttl_options(command: bytes) -> dict[bytes, Convert]:
     beyond = invalid_time(command)
-    return {name: integer_option(name.decode(), 1, most, beyond=beyond) for name, most in _LIFETIMES_MAX.items()}
+    return {name: integer_option(name.decode(), 1, most, beyond=beyond) for name, most in _TTLS_MAX.items()}
 
 
-_GETEX_OPTIONS: Final[dict[bytes, Convert]] = {**lifetime_options(b"getex"), b"PERSIST": flag}
-_EXCLUSIVE: Final = [*_LIFETIMES_MAX, b"KEEPTTL", b"PERSIST"]
+_GETEX_OPTIONS: Final[dict[bytes, Convert]] = {**ttl_options(b"getex"), b"PERSIST": flag}
+_EXCLUSIVE: Final = [*_TTLS_MAX, b"KEEPTTL", b"PERSIST"]
 
 
 def ttl_of(options: dict[bytes, Any], now_ms: int) -> int:
@@ -45,7 +45,7 @@ def ttl_of(options: dict[bytes, Any], now_ms: int) -> int:
     given = [name for name in _EXCLUSIVE if name in options]
     if len(given) > 1:
         raise CallerError(f"syntax error: options {given[0].decode()} and {given[1].decode()} exclude each other")
-    if not given or given[0] not in _LIFETIMES_MAX:
+    if not given or given[0] not in _TTLS_MAX:
         return NEVER if b"PERSIST" in options else BUCKET
     amount_ms: int = options[given[0]] * (1000 if given[0].startswith(b"EX") else 1)
     return ttl_until(amount_ms, now_ms) if given[0].endswith(b"AT") else amount_ms
@@ -57,7 +57,7 @@ def expiry_of(options: dict[bytes, Any]) -> int:
     return expiry_ms
 
 
-def _lifetime(shown: Callable[[int, int], int]) -> DataCommand:
+def _showing_ttl(shown: Callable[[int, int], int]) -> DataCommand:
     """Build a command like TTL. For a key that expires, it replies with `shown(expiry_ms, now_ms)`."""
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
@@ -107,10 +107,10 @@ async def getex(call: Call, arguments: list[bytes]) -> bytes:
     return replies.optional(await expiry.get_and_change(call, key, expiry_ms), call.resp3)
 
 
-_ttl: Final = _lifetime(lambda expiry_ms, now_ms: max(0, expiry_ms - now_ms + 500) // 1000)
-_pttl: Final = _lifetime(lambda expiry_ms, now_ms: max(0, expiry_ms - now_ms))
-_expiretime: Final = _lifetime(lambda expiry_ms, _: expiry_ms // 1000)
-_pexpiretime: Final = _lifetime(lambda expiry_ms, _: expiry_ms)
+_ttl: Final = _showing_ttl(lambda expiry_ms, now_ms: max(0, expiry_ms - now_ms + 500) // 1000)
+_pttl: Final = _showing_ttl(lambda expiry_ms, now_ms: max(0, expiry_ms - now_ms))
+_expiretime: Final = _showing_ttl(lambda expiry_ms, _: expiry_ms // 1000)
+_pexpiretime: Final = _showing_ttl(lambda expiry_ms, _: expiry_ms)
 
 COMMANDS = [
     on_key("ttl", _ttl, 2, 2, "Seconds until the value expires", READ, _GROUP),

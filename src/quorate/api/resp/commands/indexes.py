@@ -1,9 +1,12 @@
-"""KV.INDEX and KV.QUERY: secondary indexes.
+"""KV.INDEX and KV.QUERY for secondary indexes, and KV.FEED and KV.CHANGES for change feeds.
 
 KV.INDEX CREATE bucket name field [TEXT|NUMBER] | DROP bucket name | LIST bucket
+KV.FEED ON|OFF bucket
     -> the bucket's indexes, as JSON
 KV.QUERY bucket index [EQ value | [FROM value] [TO value]] [LIMIT n] [REV] [VALUES] [CURSOR c] [TIMEOUT ms]
     -> [cursor, [key ...]], with VALUES [cursor, [[key, what KV.GET replies] ...]]
+KV.CHANGES bucket [CURSOR c] [LIMIT n] [TIMEOUT ms]
+    -> [cursor, [[key, event, what KV.GET replies] ...], 1 if more changes are waiting]
 """
 
 from __future__ import annotations
@@ -23,9 +26,9 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
-from quorate.data import indexes
+from quorate.data import feeds, indexes
 from quorate.data.session import Options, Session
-from quorate.node.indexes.declarations import Index, IndexChange, IndexType
+from quorate.node.indexes.declarations import Index, IndexChange, IndexType, feed_change
 from quorate.node.indexes.queries import IndexesDocument
 from quorate.node.store import KeysPage
 
@@ -106,7 +109,38 @@ def _encoded(page: KeysPage, values: bool) -> bytes:
     return b"*2\r\n%b*%d\r\n%b" % (replies.bulk(page.cursor.encode()), len(entries), b"".join(entries))
 
 
+_CHANGES_OPTIONS: Final[dict[bytes, Convert]] = {
+    b"CURSOR": cursor,
+    b"LIMIT": integer_option("LIMIT", 1, LIST_PAGE_KEYS_MAX),
+    b"TIMEOUT": time_limit,
+}
+
+
+def kv_feed(connection: RespConnection, arguments: list[bytes]) -> None:
+    action = arguments[1].upper()
+    if action not in (b"ON", b"OFF"):
+        raise CallerError("KV.FEED takes ON or OFF, and a bucket")
+    connection.server.store.indexes.change(feed_change(arguments[2], action == b"ON"), reply_with_indexes(connection))
+
+
+def kv_changes(connection: RespConnection, arguments: list[bytes]) -> None:
+    options = parse_options(arguments, 2, _CHANGES_OPTIONS)
+    server, timeout_ms = connection.server, connection.time_left(options.get(b"TIMEOUT", NO_LIMIT))
+    session = Session(server.database, connection.account, Options(timeout_ms=timeout_ms))
+    pending = connection.pending_reply()
+
+    def on_page(page: feeds.ChangesPage) -> None:
+        rows = [[replies.bulk(key), replies.bulk(event.encode()), got(result)] for key, event, result in page.changes]
+        changes = replies.array([replies.array(row) for row in rows])
+        pending.fill(replies.array([replies.bulk(page.cursor.encode()), changes, b":%d\r\n" % page.more]))
+
+    read = feeds.changes(session, server.store, arguments[1], options.get(b"CURSOR", ""), options.get(b"LIMIT", 100))
+    session.run(read, pending.unless_failed(on_page))
+
+
 COMMANDS = [
     Command("kv.index", kv_index, 3, 6, "Create, drop or list the indexes of a bucket", ADMIN, group="kv"),
     Command("kv.query", kv_query, 3, ANY_NUMBER, "A page of the keys that an index finds", READ, group="kv"),
+    Command("kv.feed", kv_feed, 3, 3, "Turn a bucket's change feed on or off", ADMIN, group="kv"),
+    Command("kv.changes", kv_changes, 2, ANY_NUMBER, "The keys that have changed since a cursor", READ, group="kv"),
 ]

@@ -121,7 +121,7 @@ async def lmove(call: Call, arguments: list[bytes]) -> bytes:
         raise CallerError("syntax error; after the keys, LEFT or RIGHT must stand for each")
     source, target = call.key(arguments[1]), call.key(arguments[2])
     from_left, to_left = ends[0] == b"LEFT", ends[1] == b"LEFT"
-    if not pops.can_put_back(call, [source, target]):
+    if not pops.can_requeue(call, [source, target]):
         return replies.optional(await lists.move(call, source, target, from_left, to_left), call.resp3)
     moved = await pops.taking(
         call, [source, target], lambda inside: queues.move(inside, source, target, not from_left, not to_left)

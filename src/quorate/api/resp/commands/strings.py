@@ -8,14 +8,14 @@ from xxhash import xxh3_64_hexdigest
 
 from quorate.api.arguments import Convert, integer
 from quorate.api.resp import pops, replies
-from quorate.api.resp.call import Call, handler_of, on_key, on_keys
-from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
+from quorate.api.resp.call import Call, DataCommand, handler_of, on_key, on_keys
+from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.commands import plain
-from quorate.api.resp.commands.expiry import expiry_of, invalid_time, lifetime_options, ttl_of
-from quorate.api.resp.options import INTEGER_MAX, flag, parse_options
+from quorate.api.resp.commands.expiry import expiry_of, invalid_time, ttl_of, ttl_options
+from quorate.api.resp.options import INTEGER_MAX, flag, float_amount, integer_amount, parse_options
 from quorate.base.errors import CallerError
 from quorate.data.lifetimes import TTL_MS_MAX
-from quorate.data.types import generic, strings
+from quorate.data.types import counters, generic, strings
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_PRESENT
 
@@ -132,9 +132,30 @@ _CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT}
 _COMPARISONS: Final[dict[bytes, Convert]] = dict.fromkeys((b"IFDEQ", b"IFDNE", b"IFEQ", b"IFNE"), bytes)
 _SET_OPTIONS: Final[dict[bytes, Convert]] = {
     **_COMPARISONS,
-    **lifetime_options(b"set"),
+    **ttl_options(b"set"),
     **dict.fromkeys((b"KEEPTTL", b"GET", *_CONDITIONS), flag),
 }
+
+
+def _add(sign: int) -> DataCommand:
+    async def run(call: Call, arguments: list[bytes]) -> bytes:
+        amount = sign * (integer_amount(arguments[2]) if len(arguments) > 2 else 1)
+        if amount > INTEGER_MAX:
+            raise CallerError("decrement would overflow")
+        return replies.encode(await counters.add(call, call.key(arguments[1]), amount), call.resp3)
+
+    return run
+
+
+async def incrbyfloat(call: Call, arguments: list[bytes]) -> bytes:
+    amount = float_amount(arguments[2], "increment would produce NaN or Infinity")
+    return replies.encode(await counters.add(call, call.key(arguments[1]), amount), call.resp3)
+
+
+def _adding(name: str, sign: int, arguments: int, summary: str) -> Command:
+    command = on_key(name, _add(sign), arguments, arguments, summary, WRITE, "string")
+    return command.handled_by(plain.add_or(sign, command.handler))
+
 
 COMMANDS = [
     on_key("get", get, 2, 2, "The value of a key", READ, _GROUP).handled_by(plain.get),
@@ -154,4 +175,9 @@ COMMANDS = [
     on_key("getdel", getdel, 2, 2, "Delete a key and answer its value", WRITE, _GROUP),
     on_key("append", append, 3, 3, "Append to a value", WRITE, _GROUP),
     on_key("setrange", setrange, 4, 4, "Overwrite a part of a value", WRITE, _GROUP),
+    _adding("incr", 1, 2, "Add 1 to a number"),
+    _adding("decr", -1, 2, "Subtract 1 from a number"),
+    _adding("incrby", 1, 3, "Add to a number"),
+    _adding("decrby", -1, 3, "Subtract from a number"),
+    on_key("incrbyfloat", incrbyfloat, 3, 3, "Add a fraction to a number", WRITE, "string"),
 ]

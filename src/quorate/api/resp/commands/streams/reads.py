@@ -156,7 +156,7 @@ class _GroupRead:
             elif delivery := await access.update(call, key, self._deliver):
                 found.append((name, await slices.stepped(call, entries_reply(delivery.entries, call.resp3))))
                 deliveries.append((key, delivery))
-        return Taken(_reply(found, call.resp3), partial(self._put_back, deliveries)) if found else None
+        return Taken(_reply(found, call.resp3), partial(self._requeue, deliveries)) if found else None
 
     def _redeliver(self, after: Id, stream: Stream) -> Divided[list[tuple[Id, list[bytes] | None]]]:
         return groups.redeliver(stream, self.group, self._consumer, after, self._count)
@@ -164,7 +164,7 @@ class _GroupRead:
     def _deliver(self, stream: Stream) -> Divided[groups.Delivery | None]:
         return groups.deliver(stream, self.group, self._consumer, self._count, self._acknowledged)
 
-    async def _put_back(self, deliveries: list[tuple[Key, groups.Delivery]], session: Session) -> Failure | None:
+    async def _requeue(self, deliveries: list[tuple[Key, groups.Delivery]], session: Session) -> Failure | None:
         """Return undelivered entries to their group. If that fails, they stay pending, and other consumers can claim
         them."""
         for key, delivery in deliveries:
