@@ -8,7 +8,7 @@ from typing import Any
 import hiredis
 
 from quorate.api.resp.server import RespServer
-from quorate.api.timeouts import Timeouts
+from quorate.api.sockets import Timeouts
 from tests.unit.fake_store import FakeClock, FakeScheduler, FakeStore
 
 PAUSES_MAX = 20

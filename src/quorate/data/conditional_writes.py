@@ -15,7 +15,7 @@ from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Session
 from quorate.data.slices import stepped
 from quorate.data.transactions.runner import INTERLEAVED, atomically
-from quorate.data.typed_values import as_typed_put, is_typed
+from quorate.data.typed.typed_values import as_typed_put, is_typed
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
 from quorate.node.crdt.changes import IF_PRESENT, IF_UNCHANGED

@@ -12,9 +12,9 @@ from quorate.base.errors import CallerError
 from quorate.base.hyperloglog import estimate, registers_of
 from quorate.data import paged_reads
 from quorate.data.keys import Key
-from quorate.data.lifetimes import string_put
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically, atomically_if_possible
+from quorate.data.ttls import string_put
 from quorate.data.types import elements, generic
 from quorate.data.types.streams.stored import ID_MAX, Stream, id_text, parse_id
 from quorate.dynamo.quorum.requests import GetResult, PutRequest

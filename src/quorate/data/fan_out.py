@@ -14,7 +14,7 @@ from quorate.data.session import Failed, Operation, Session
 Item = TypeVar("Item")
 T = TypeVar("T")
 
-_STARTED_PER_TURN: Final = 256
+_STARTED_PER_STEP: Final = 256
 """Yield after starting this many operations, because reads of local keys finish without waiting."""
 
 
@@ -57,7 +57,7 @@ class _FanOut:
         self._start_some(done)
 
     def _start_some(self, done: Callable[[None], None]) -> None:
-        step_ends = self._started + _STARTED_PER_TURN
+        step_ends = self._started + _STARTED_PER_STEP
         while self._started < len(self._items) and not self.errors and self._in_flight() < self._in_flight_max():
             if self._started == step_ends and self._scheduler is not None:
                 self._scheduler.call_soon(partial(self._start_some, done))

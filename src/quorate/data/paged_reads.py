@@ -19,7 +19,7 @@ from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_BYTES_MAX, E
 from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
-from quorate.data.typed_values import as_sibling
+from quorate.data.typed.typed_values import as_sibling
 from quorate.dynamo.quorum.requests import Collection, GetResult, PutRequest, PutResult
 from quorate.node.pages.layout import paged_in, roots_of
 from quorate.node.pages.members import ONE_VALUE_BYTES_MAX, TOO_LARGE_FOR_ONE_VALUE, TOO_MUCH, Members, PagedMembers

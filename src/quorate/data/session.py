@@ -79,7 +79,7 @@ class Session:
         """While this returns True, a transaction keeps trying beyond `resolve_ms`, without the locks of its keys."""
         self.has_left: Callable[[], bool] = _never
         """Returns True once the client of a pop or GETDEL has given up. The store then removes nothing for it."""
-        self.mark_suffices = False
+        self.commit_record_suffices = False
         """True if a commit of several keys needs no completion record, because its commit record lasts long enough."""
         self.locked_source: tuple[Key, VersionVector] | None = None
         """The source key of a move, and the writes that a read of it must include."""

@@ -13,7 +13,7 @@ from quorate.data.session import Session
 T = TypeVar("T")
 U = TypeVar("U")
 
-ITEMS_PER_TURN: Final = 4_096
+ITEMS_PER_STEP: Final = 4_096
 """The size of a slice, for work that takes about a microsecond per item."""
 
 
@@ -29,7 +29,7 @@ async def stepped(session: Session, work: Divided[T]) -> T:
 
 
 async def converted(
-    session: Session, items: list[T], convert: Callable[[list[T]], U], step: int = ITEMS_PER_TURN
+    session: Session, items: list[T], convert: Callable[[list[T]], U], step: int = ITEMS_PER_STEP
 ) -> list[U]:
     """Apply `convert` to each slice, and return the results. A long list is emptied as it goes, since freeing items is
     slow too."""
@@ -46,14 +46,14 @@ async def converted(
 
 async def mapped(session: Session, items: list[T], convert: Callable[[list[T]], Iterable[U]]) -> list[U]:
     """Apply `convert` to each slice like `converted`, and concatenate the results."""
-    if len(items) <= ITEMS_PER_TURN:
+    if len(items) <= ITEMS_PER_STEP:
         return list(convert(items))
     found: list[U] = []
     await converted(session, items, lambda part: found.extend(convert(part)))
     return found
 
 
-async def collected(session: Session, items: Iterator[T], step: int = ITEMS_PER_TURN) -> list[T]:
+async def collected(session: Session, items: Iterator[T], step: int = ITEMS_PER_STEP) -> list[T]:
     """Build a list from `items`, with a pause after each `step` items."""
     found = part = list(islice(items, step))
     while len(part) == step:

@@ -8,10 +8,11 @@ from typing import TypeVar, cast
 from quorate.base import steps
 from quorate.base.failure import Failure
 from quorate.base.limits import RANGE_BYTES_MAX
-from quorate.data import paged_reads, typed_parts
+from quorate.data import paged_reads
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
-from quorate.data.typed_values import siblings_of
+from quorate.data.typed import typed_parts
+from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.versions.record import Elements, Sibling
 from quorate.node.pages.members import Members

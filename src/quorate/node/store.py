@@ -315,7 +315,7 @@ class KeyStore(Protocol):
         ...
 
     def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
-        """`data.typed_puts` judges repeated writes by these."""
+        """`data.typed.typed_puts` judges repeated writes by these."""
         ...
 
     def transactions(self) -> Transactions:

@@ -322,7 +322,7 @@ class Client:
 
 
 def stored_operation(operation: int) -> int:
-    """An operation id as records keep it (`api.resp.commands.kv`)."""
+    """An operation id as records keep it (`api.resp.commands.native.kv`)."""
     return xxh3_64_intdigest(b"%d" % operation) or 1
 
 

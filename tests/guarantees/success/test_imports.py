@@ -22,7 +22,7 @@ from quorate.cli.import_export.exporter import Exporter, lines_in_parts
 from quorate.cli.import_export.importer import Importer
 from quorate.cli.import_export.journal import Journal, Progress, fingerprint
 from quorate.cli.import_export.rows import JsonRows
-from quorate.data.typed_values import MEDIA_TYPES
+from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context

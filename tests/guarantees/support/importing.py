@@ -21,7 +21,7 @@ from quorate.cli.import_export.journal import Journal, Progress, fingerprint
 from quorate.cli.import_export.rows import ExportRows
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire.protocol import Command
-from quorate.data.typed_values import MEDIA_TYPES
+from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.node.crdt.elements import SET
 from tests.guarantees.support.clusters import session_at
 from tests.unit.redis_cluster import RedisCluster

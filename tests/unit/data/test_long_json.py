@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.base.steps import finished
-from quorate.data import long_json
+from quorate.data.typed import long_json
 from tests.sampling import examples
 
 texts = st.text('a"\\,]}é\udcff', max_size=3)

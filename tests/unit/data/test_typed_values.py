@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from quorate.base.errors import CallerError
 from quorate.base.hyperloglog import REGISTERS, registers_of
 from quorate.client.wire.collection_commands import MapCommands
-from quorate.data.typed_values import MEDIA_TYPES, siblings_of, typed_put
+from quorate.data.typed.typed_values import MEDIA_TYPES, siblings_of, typed_put
 from quorate.dynamo.quorum.requests import Collection, GetResult, PutRequest
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.crdt.changes import ASSIGN, CLEAR, Change

@@ -7,7 +7,8 @@ import re
 import pytest
 from tools.reference.kv_commands import SYNTAX
 
-from quorate.api.resp.commands import ALL_COMMANDS, admin, kv, ranges
+from quorate.api.resp.commands import ALL_COMMANDS
+from quorate.api.resp.commands.native import admin, kv, ranges
 from tests.documents import DOCS
 from tests.foreign.software import SOFTWARE
 

@@ -34,8 +34,7 @@ from quorate.api.http.guard import Guard
 from quorate.api.http.heads import head_too_large
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, raw_answer
 from quorate.api.logins import Login, Logins
-from quorate.api.timeouts import Timeouts
-from quorate.api.tls import lacks_certificate, take_in_more
+from quorate.api.sockets import Timeouts, lacks_certificate, take_in_more
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.ports import Clock, Scheduler

@@ -23,8 +23,8 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call
 from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.liveness import keep_alive
 from quorate.api.resp.pops import IN_DOUBT, Pop, taking
+from quorate.api.sockets import keep_alive
 from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.data.failures import NOT_SERVING, Failed
@@ -53,7 +53,7 @@ class Taken(NamedTuple):
     reply: bytes
     undo: Callable[[Session], Operation[Failure | None]] | None = None
 
-    async def put_back(self, session: Session) -> Failure | None:
+    async def requeue(self, session: Session) -> Failure | None:
         return None if self.undo is None else await self.undo(session)
 
 
@@ -308,7 +308,7 @@ class BlockedClient:
 
     def _requeue(self) -> None:
         assert self._pop is not None, "it has taken something"
-        self._pop.put_back(self._on_requeued)
+        self._pop.requeue(self._on_requeued)
 
     def _on_requeued(self) -> None:
         self._end_attempt()

@@ -18,7 +18,7 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.data.keys import STREAMS_NEED, Key, require_no_conflicts, require_writable
 from quorate.data.transactions.runner import INTERLEAVED
-from quorate.data.typed_values import MEDIA_TYPES
+from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.data.types.bitmaps import BITS_NEED
 from quorate.data.types.lists import LISTS_NEED
 from quorate.node.crdt.elements import LIST, STREAM

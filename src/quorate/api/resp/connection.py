@@ -21,7 +21,6 @@ from quorate.api.resp import first_release, replies
 from quorate.api.resp.bucket_refusals import check_queued
 from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.listener import Client, RespListener
-from quorate.api.resp.liveness import peer_closed
 from quorate.api.resp.options import LATE, TOO_LATE, Late, TimeLimit, time_left
 from quorate.api.resp.overload_retries import RetryingStore
 from quorate.api.resp.parser import CommandDropped, NoRoom, ProtocolError, RequestParser
@@ -29,7 +28,7 @@ from quorate.api.resp.pipeline import CHANGES, NO_KEYS, SETS, PendingReply, Tick
 from quorate.api.resp.queued_commands import Transaction
 from quorate.api.resp.rights import check_rights, is_known_allowed
 from quorate.api.resp.subscriptions import Subscriber
-from quorate.api.tls import lacks_certificate, take_in_more
+from quorate.api.sockets import lacks_certificate, peer_closed, take_in_more
 from quorate.base import databases, limits
 from quorate.base.errors import CallerError, Overloaded
 from quorate.base.failure import Failure

@@ -20,7 +20,7 @@ from quorate.api.resp.scan_cursors import CURSOR_CHANNEL, ScanCursors
 from quorate.api.resp.scripting.scripts import CHANNEL, Scripts
 from quorate.api.resp.subscriptions import Subscriptions
 from quorate.api.resp.topology import Topology
-from quorate.api.timeouts import Timeouts
+from quorate.api.sockets import Timeouts
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.measures import Measures

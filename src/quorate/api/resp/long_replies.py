@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 async def array(
-    call: Call, items: list[T], encode: Callable[[T], bytes], header: bytes = b"", step: int = slices.ITEMS_PER_TURN
+    call: Call, items: list[T], encode: Callable[[T], bytes], header: bytes = b"", step: int = slices.ITEMS_PER_STEP
 ) -> bytes:
     """Encode an array with one element per item, or use another `header`. A long list of `items` is emptied."""
     header = header or b"*%d\r\n" % len(items)
@@ -27,7 +27,7 @@ async def members(call: Call, names: list[bytes]) -> bytes:
 
 async def fields(call: Call, items: list[tuple[bytes, bytes]]) -> bytes:
     """Encode a map of bulk strings."""
-    if len(items) <= slices.ITEMS_PER_TURN:
+    if len(items) <= slices.ITEMS_PER_STEP:
         return replies.fields(items, call.resp3)
     header = b"%%%d\r\n" % len(items) if call.resp3 else b"*%d\r\n" % (2 * len(items))
     return await array(call, items, lambda item: replies.bulk(item[0]) + replies.bulk(item[1]), header)

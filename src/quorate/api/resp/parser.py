@@ -24,7 +24,7 @@ from quorate.base.limits import (
     INLINE_COMMAND_BYTES_MAX,
     KIB,
 )
-from quorate.data import typed_values
+from quorate.data.typed import typed_values
 
 if TYPE_CHECKING:
     from mypy_extensions import i64

@@ -37,7 +37,7 @@ log = logging.getLogger("quorate.server")
 
 
 class Returnable(Protocol):
-    async def put_back(self, session: Session) -> Failure | None: ...
+    async def requeue(self, session: Session) -> Failure | None: ...
 
 
 T = TypeVar("T")
@@ -79,7 +79,7 @@ class Pop(Generic[R]):
         call = self._resolving(self._call.fork())
         call.run(atomically(call, self._keys, body), on_result)
 
-    def put_back(self, then: Callable[[], None]) -> None:
+    def requeue(self, then: Callable[[], None]) -> None:
         def on_result(failure: Failure | None) -> None:
             if failure is not None:
                 _report_loss(self._call, self._keys, failure)
@@ -88,7 +88,7 @@ class Pop(Generic[R]):
         assert self.taken is not None, "the pop is done"
         # Use a new session, because the command may have ended, or its user may have lost its rights.
         session = self._resolving(Session(self._server.database))
-        session.run(self.taken.put_back(session), on_result)
+        session.run(self.taken.requeue(session), on_result)
 
     def end(self) -> None:
         self._server.pops_in_flight -= 1
@@ -135,7 +135,7 @@ class _PlainPop(Generic[R]):
         if result is None or isinstance(result, Failure) or not self._has_left():
             self._end(result)
         else:
-            self._pop.put_back(lambda: self._end(IN_DOUBT))
+            self._pop.requeue(lambda: self._end(IN_DOUBT))
 
     def _end(self, result: R | Failure | None) -> None:
         self._pop.end()
@@ -170,7 +170,7 @@ async def _take_always_writable(
             return taken
         session = Session(call.connection.server.database)
         session.keeps_resolving = partial(_may_go_on_alone, call, began_ms)
-        if failure := await taken.put_back(session):
+        if failure := await taken.requeue(session):
             _report_loss(call, keys, failure)
         raise Failed(IN_DOUBT)
 
@@ -277,9 +277,9 @@ async def until_known(
     def on_pop() -> None:
         nonlocal wait_ms
         wait_ms = limits.ABANDONED_POP_MS_MAX  # The element is lost unless the client gets the reply.
-        call.mark_suffices = False
+        call.commit_record_suffices = False
 
-    call.resolve_ms, call.on_pop, call.mark_suffices = _LOCKED_IN_DOUBT_MS, on_pop, True
+    call.resolve_ms, call.on_pop, call.commit_record_suffices = _LOCKED_IN_DOUBT_MS, on_pop, True
     call.keeps_resolving = lambda: not call.connection.hung_up() and server.clock.monotonic_ms() - began_ms < wait_ms
     with _in_flight(call):
         return await atomically(call, keys, body, watched)

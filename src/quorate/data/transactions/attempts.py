@@ -176,7 +176,7 @@ class Attempts:
 
     async def write_all(self, writes: Sequence[PutRequest], reads: Mapping[Key, Context]) -> CommitResult:
         """Commit a transaction that has used several keys."""
-        is_labelled = self._session.resolve_ms and not self._session.mark_suffices
+        is_labelled = self._session.resolve_ms and not self._session.commit_record_suffices
         result = await (self._commit_labelled if is_labelled else self._commit)(writes, reads)
         if result.done:
             self._session.has_written = True

@@ -16,8 +16,8 @@ from quorate.base.errors import CallerError
 from quorate.base.limits import CHANGES_MAX, CHANGES_PER_TURN_MAX, COLLECTION_READ_BYTES_MAX, ELEMENTS_MAX
 from quorate.base.steps import Divided
 from quorate.data.keys import Key
-from quorate.data.lifetimes import BUCKET, expiry_after, string_put
 from quorate.data.transactions.element_list import ElementList
+from quorate.data.ttls import BUCKET, expiry_after, string_put
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.record import Element, Elements, Record
 from quorate.node.crdt.changes import ADOPT, ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change

@@ -179,7 +179,7 @@ class _Batch:
             reads = {}
             workspace, outcomes, writes = ran
             self._outcomes, self._after_commit = outcomes, workspace.after_commit
-            self._session.mark_suffices = all(one.session.mark_suffices for one in self._transactions)
+            self._session.commit_record_suffices = all(one.session.commit_record_suffices for one in self._transactions)
             result = await commit(attempts, workspace, writes)
             if result.done:
                 return outcomes

@@ -71,7 +71,7 @@ async def combined(
     unread = [key for key in keys if key not in earlier]
     found = dict(zip(unread, await elements.get_all(session, unread, kinds), strict=True))
     for place, key in enumerate(keys):
-        if fold.since_pause > slices.ITEMS_PER_TURN:
+        if fold.since_pause > slices.ITEMS_PER_STEP:
             await session.pause()
             fold.since_pause = 0
         fold.place, fold.since_pause = place, fold.since_pause + 1
@@ -175,7 +175,7 @@ class InPlace(Generic[V]):
 async def _drain(session: Session, held: dict[bytes, V], take: Callable[[list[tuple[bytes, V]]], None]) -> None:
     """Empty `held` into `take` in steps, last item first."""
     while held:
-        take([held.popitem() for _ in range(min(len(held), slices.ITEMS_PER_TURN))])
+        take([held.popitem() for _ in range(min(len(held), slices.ITEMS_PER_STEP))])
         if held:
             await session.pause()
 

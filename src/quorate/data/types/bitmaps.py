@@ -13,16 +13,16 @@ from typing import Final, Literal, NamedTuple
 from quorate.base.errors import CallerError
 from quorate.data import slices
 from quorate.data.keys import Key, require_no_conflicts
-from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically
+from quorate.data.ttls import BUCKET
 from quorate.data.types import strings
 from quorate.dynamo.quorum.requests import PutRequest
 
 BITS_NEED: Final = ("changes of bits need", "one client's bit could overwrite another's")
 _CHUNK_BYTES: Final = 1 << 20
 """How many bytes are scanned between two pauses."""
-FIELDS_PER_TURN: Final = 1_024
+FIELDS_PER_STEP: Final = 1_024
 
 
 class BitRange(NamedTuple):
@@ -98,7 +98,7 @@ async def apply(session: Session, key: Key, fields: Sequence[Field]) -> list[int
     size = max([field.end_byte for field in fields if field.action != "get"], default=0)
     if not size:
         value = await strings.get(session, key) or b""
-        return await slices.collected(session, (_number(value, field) for field in fields), FIELDS_PER_TURN)
+        return await slices.collected(session, (_number(value, field) for field in fields), FIELDS_PER_STEP)
     most = session.database.value_bytes_max
     if size > most:
         raise CallerError(f"bit offset is not an integer or out of range: a value has at most {8 * most} bits")
@@ -107,7 +107,7 @@ async def apply(session: Session, key: Key, fields: Sequence[Field]) -> list[int
     async def change(inside: Session) -> list[int | None]:
         value = bytearray((await strings.get(inside, key) or b"").ljust(size, b"\0"))
         restarts_ttl = await _has_buckets_ttl(inside, key)
-        results = await slices.collected(inside, (_apply(value, field) for field in fields), FIELDS_PER_TURN)
+        results = await slices.collected(inside, (_apply(value, field) for field in fields), FIELDS_PER_STEP)
         await strings.edit(inside, key, lambda _: bytes(value), creates=True, rewrites=restarts_ttl)
         return results
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from quorate.data.keys import Key
-from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
+from quorate.data.ttls import BUCKET
 from quorate.data.types import elements
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.crdt.changes import ADD, Change

@@ -23,9 +23,9 @@ from quorate.base.limits import (
 )
 from quorate.data import built_trees, paged_reads, slices
 from quorate.data.keys import Key, check_element_name
-from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Failed, Session, size_of
 from quorate.data.transactions import many_keys
+from quorate.data.ttls import BUCKET
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.node.crdt.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change, Outcome, Outcomes
 from quorate.node.crdt.elements import COUNTER, EXPIRY, value_of, values
@@ -40,7 +40,7 @@ WRONG_TYPE: Final = Failure("wrong type", "Operation against a key holding the w
 Member = tuple[bytes, ElementValue]
 """A member and its value."""
 
-_LOOKUPS_PER_TURN: Final = 256
+_LOOKUPS_PER_STEP: Final = 256
 """How many members are looked up between two pauses. Each lookup may read a separate page."""
 _SAMPLED_MAX: Final = COLLECTION_READ_BYTES_MAX // layout.ELEMENT_BYTES
 
@@ -118,7 +118,7 @@ async def named(
 ) -> list[Elements]:
     """Look up each of these members. The result for an absent member is empty."""
     names = [kind + member for member in members]
-    if len(names) <= _LOOKUPS_PER_TURN:
+    if len(names) <= _LOOKUPS_PER_STEP:
         return await look(session, key, kind, lambda found: found.all_named(names), before_write)
     found = await members_of(session, key, kind, before_write)
     return await _look_up(session, found, len(names), lambda begin, end: found.all_named(names[begin:end]))
@@ -133,7 +133,7 @@ async def _look_up(
         elements = [element for member in part for element in member] if isinstance(found, PagedMembers) else []
         return layout.size_of(elements) - layout.ELEMENT_BYTES * len(elements)
 
-    step = min(_LOOKUPS_PER_TURN, found.chunk_members())
+    step = min(_LOOKUPS_PER_STEP, found.chunk_members())
     return await paged_reads.in_parts(session, range(count), step, read, size_of_part)
 
 

@@ -6,8 +6,8 @@ A value that is written concurrently with such a change keeps its own TTL.
 from __future__ import annotations
 
 from quorate.data.keys import Key, require_no_conflicts
-from quorate.data.lifetimes import NEVER, TTL_MS_MAX
 from quorate.data.session import Failed, Session
+from quorate.data.ttls import NEVER, TTL_MS_MAX
 from quorate.data.types import elements, generic, strings
 from quorate.node.crdt.changes import ALWAYS
 from quorate.node.store import ExpiryRequest

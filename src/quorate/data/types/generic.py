@@ -11,10 +11,10 @@ from quorate.base.errors import CallerError
 from quorate.data import moves, paged_reads
 from quorate.data.built_trees import Copy, builder_to_copy
 from quorate.data.keys import Key, require_no_conflicts, require_streams
-from quorate.data.lifetimes import BUCKET, NEVER, string_put
 from quorate.data.session import Failed, Operation, Session, size_of
 from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically_if_possible
+from quorate.data.ttls import BUCKET, NEVER, string_put
 from quorate.data.types import lists, strings
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, Context

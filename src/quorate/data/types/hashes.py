@@ -8,8 +8,8 @@ from typing import cast
 from quorate.base.limits import ELEMENT_NAME_BYTES_MAX, ELEMENTS_BYTES_MAX
 from quorate.data import slices
 from quorate.data.keys import Key, require_no_conflicts
-from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
+from quorate.data.ttls import BUCKET
 from quorate.data.types import elements
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.crdt.changes import ADDED, ASSIGN, IF_ABSENT, Change

@@ -22,9 +22,9 @@ from typing import Final, Protocol
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX, ISOLATED_MS_MAX
 from quorate.data import built_trees, moves, paged_reads
 from quorate.data.keys import Key
-from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Failed, Session
 from quorate.data.transactions.attempts import CONTENDED
+from quorate.data.ttls import BUCKET
 from quorate.data.types import elements
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.record_types import VersionVector
@@ -48,7 +48,7 @@ from quorate.storage.element_types import Elements
 _ATTEMPTS_MIN: Final = 3
 """Make this many attempts even if they exceed the time limit."""
 _BACKOFF_MS_MAX: Final = 20
-_MEMBERS_PER_TURN: Final = 1_024
+_MEMBERS_PER_STEP: Final = 1_024
 
 
 class Edit:
@@ -79,7 +79,7 @@ class Edit:
             return
         members = paged_reads.members_in(session, key, found)
         count = await paged_reads.fetching(session.store, partial(len, members))
-        step = min(_MEMBERS_PER_TURN, members.chunk_members())
+        step = min(_MEMBERS_PER_STEP, members.chunk_members())
         for begin in range(0, count, step):
             if not self.is_possible:
                 return

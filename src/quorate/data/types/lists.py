@@ -228,7 +228,7 @@ async def read_end(session: Session, key: Key, count: int, left: bool) -> tuple[
     if found and found[0].name[:1] == LIST:
         require(session.account, Need.READ, key[0])
         return found[:count] if left else found[: -count - 1 : -1], len(found)
-    if count > slices.ITEMS_PER_TURN:
+    if count > slices.ITEMS_PER_STEP:
         members, size = await _open(session, key)
         _check_count(min(count, size))
         taken = await _elements_in(session, members, range(size)[:count] if left else range(size)[-count:])

@@ -20,9 +20,9 @@ from quorate.base.failure import Failure
 from quorate.base.limits import REQUEUE_MS_MAX
 from quorate.data import slices
 from quorate.data.keys import Key
-from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import WatchedKeyChanged, atomically, atomically_if_possible
+from quorate.data.ttls import BUCKET
 from quorate.data.types import elements, expiry, lists, sets, sorted_sets
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
@@ -32,7 +32,7 @@ from quorate.node.crdt.elements import EXPIRY, LIST, SET, SORTED_SET, score_of, 
 from quorate.storage.element_types import Element, Elements
 
 _RETRY_MS: Final = 200
-_RESTORED_PER_TURN: Final = 32
+_RESTORED_PER_STEP: Final = 32
 
 
 class Popped(NamedTuple):
@@ -54,7 +54,7 @@ class Popped(NamedTuple):
     bucket_epoch: int | None = None
     """The bucket's epoch at the pop. The elements are not requeued into a later epoch, unless this is None."""
 
-    async def put_back(self, session: Session) -> Failure | None:
+    async def requeue(self, session: Session) -> Failure | None:
         """Requeue the elements, with retries. Returns the failure if that did not succeed."""
         return await persistently(session, [self.key], self.restore)
 
@@ -73,7 +73,7 @@ class Popped(NamedTuple):
             return
         for at in reversed(range(len(self.values))):
             await lists.restore(session, key, self.places[at].name, self.values[at], left=not self.last)
-            if at and not at % _RESTORED_PER_TURN:
+            if at and not at % _RESTORED_PER_STEP:
                 await session.pause()
         if expiry_ms != BUCKET:
             await expiry.change(session, key, expiry_ms)
@@ -124,7 +124,7 @@ class Moved(NamedTuple):
     def value(self) -> bytes:
         return self.taken.values[0]
 
-    async def put_back(self, session: Session) -> Failure | None:
+    async def requeue(self, session: Session) -> Failure | None:
         """Undo `move`, unless another client has taken the element from the target."""
         return await persistently(session, [self.taken.key, self.target], self._move_back)
 

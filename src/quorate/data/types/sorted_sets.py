@@ -14,9 +14,9 @@ from quorate.base.errors import CallerError
 from quorate.base.limits import CHANGES_MAX, CHANGES_PER_TURN_MAX, ELEMENTS_MAX
 from quorate.data import paged_reads, slices
 from quorate.data.keys import Key
-from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_if_possible, read_modify_write
+from quorate.data.ttls import BUCKET
 from quorate.data.types import algebra, elements, in_place, pops
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.node.crdt import rescoring

@@ -15,11 +15,11 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError
 from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.data.keys import Key, require_no_conflicts
-from quorate.data.lifetimes import BUCKET, expiry_after, string_put
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session
 from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically, read_modify_write
+from quorate.data.ttls import BUCKET, expiry_after, string_put
 from quorate.data.types import elements
 from quorate.dynamo.quorum.requests import GetResult, PutRequest
 from quorate.dynamo.versions.record import Sibling

@@ -13,7 +13,7 @@ from typing import Final
 
 from quorate.api.http.server import HttpServer
 from quorate.api.resp.server import RespServer
-from quorate.api.tls import has_all
+from quorate.api.sockets import has_all
 
 DRAIN_MS: Final = 2_000
 POPS_DRAIN_MS: Final = 20_000

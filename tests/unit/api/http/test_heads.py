@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.api.timeouts import Timeouts
+from quorate.api.sockets import Timeouts
 from quorate_testing.fuzz.sockets import Socket
 from tests.unit.http_session import KEY, run
 

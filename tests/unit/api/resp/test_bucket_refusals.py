@@ -6,7 +6,7 @@ import pytest
 
 from quorate.api.resp.command import NOT_IN_TRANSACTIONS
 from quorate.api.resp.commands import ALL_COMMANDS
-from quorate.data.typed_values import MEDIA_TYPES
+from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.crdt.elements import LIST
 from tests.unit.isolated_sessions import Clients

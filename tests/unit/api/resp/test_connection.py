@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hiredis
 
-from quorate.api.timeouts import Timeouts
+from quorate.api.sockets import Timeouts
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.failure import Failure

@@ -13,7 +13,7 @@ from quorate.api.resp.commands.streams import groups as group_commands
 from quorate.base import limits
 from quorate.data.glob import compile_glob, matches
 from quorate.data.session import Session
-from quorate.data.slices import ITEMS_PER_TURN
+from quorate.data.slices import ITEMS_PER_STEP
 from quorate.data.types.streams import groups, stored
 from quorate.data.waiting import Line
 from quorate.dynamo.ring.buckets import BucketProperties
@@ -141,7 +141,7 @@ def test_a_command_on_many_entries_works_in_steps(
 
 
 def test_many_elements_of_a_hyperloglog_count_as_if_they_were_added_in_parts() -> None:
-    client, elements = Clients().client(), range(2 * ITEMS_PER_TURN + 1)
+    client, elements = Clients().client(), range(2 * ITEMS_PER_STEP + 1)
     client.call("PFADD", "whole", *elements)
     for first in range(3):
         client.call("PFADD", "parts", *elements[first::3])
@@ -232,7 +232,7 @@ def test_a_pattern_is_compiled_once_and_only_for_its_channels(monkeypatch: pytes
 def test_the_size_of_a_large_sample_is_added_up_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     client = Clients().client()
     client.call("HSET", "hash", "field", b"v" * (limits.COMMAND_BYTES_MAX // 1_000 + 1))
-    monkeypatch.setattr(collections, "ITEMS_PER_TURN", 100)
+    monkeypatch.setattr(collections, "ITEMS_PER_STEP", 100)
     steps = calls_between_pauses(monkeypatch, Session, "get")
     assert "ask for fewer" in client.call("HRANDFIELD", "hash", -1_000, "WITHVALUES")
     assert len(steps) >= 10

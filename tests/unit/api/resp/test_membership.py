@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.api.resp.commands.member_changes import CHANGE_BYTES_MAX, NAME_BYTES_MAX
+from quorate.api.resp.commands.native.member_changes import CHANGE_BYTES_MAX, NAME_BYTES_MAX
 from quorate.base.failure import Failure
 from quorate.dynamo.ring.buckets import BucketSettings, BucketTable
 from quorate.dynamo.ring.metadata import read_ring

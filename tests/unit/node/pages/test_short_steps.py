@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from quorate.data.typed_values import MEDIA_TYPES
+from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.waits import pause
@@ -203,9 +203,9 @@ def test_a_batch_of_many_commands_is_divided_and_measured_in_steps(
 
 
 def test_a_collection_is_converted_to_and_from_json_in_steps(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("quorate.data.typed_values._MEMBERS_PER_STEP", 50)
+    monkeypatch.setattr("quorate.data.typed.typed_values._MEMBERS_PER_STEP", 50)
     cluster = cluster_of("siblings", fanout=32)
-    counts = calls_per_turn(cluster, monkeypatch, "quorate.data.typed_values", "_text", "_bytes")
+    counts = calls_per_turn(cluster, monkeypatch, "quorate.data.typed.typed_values", "_text", "_bytes")
     redis, document = client(cluster, 1), {f"f{number}": f"\udcff{number}" for number in range(500)}
     assert isinstance(redis.call("KV.PUT", "b:k", json.dumps(document), "TYPE", MEDIA_TYPES[HASH]), bytes)
     assert json.loads(redis.call("KV.GET", "b:k")[1][0][0]) == document

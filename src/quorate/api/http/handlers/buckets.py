@@ -28,7 +28,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import check_tag
 from quorate.data import paged_reads
 from quorate.data.tables import protection
-from quorate.data.typed_values import siblings_of
+from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.ring.buckets import ALL_REGIONS, DEFAULTS, FOLLOW, BucketProperties
 from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.node.store import KeysPage, KeysRequest

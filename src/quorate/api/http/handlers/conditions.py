@@ -22,7 +22,7 @@ from quorate.api.http.preconditions import Tags, is_unchanged
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, overloaded
 from quorate.base.errors import CallerError
 from quorate.data import paged_reads
-from quorate.data.typed_values import siblings_of
+from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.versions.record import Context

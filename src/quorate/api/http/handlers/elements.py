@@ -19,8 +19,8 @@ from quorate.api.http.handlers.siblings import CONTENT_TYPE_DEFAULT, SAFE_HEADER
 from quorate.api.http.problems import Problem
 from quorate.base.numbers import NUMBER_BYTES_MAX, Number, number_of, text_of
 from quorate.data import paged_reads
-from quorate.data.lifetimes import BUCKET, expiry_after
 from quorate.data.session import Operation, Session
+from quorate.data.ttls import BUCKET, expiry_after
 from quorate.data.types import counters, elements, hashes, sorted_sets
 from quorate.node.crdt.elements import COUNTER, HASH, SET, SORTED_SET, score_of, value_of, wrong_type
 from quorate.storage.element_types import Elements, ElementValue

@@ -25,7 +25,7 @@ from quorate.data import entries
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key
 from quorate.data.session import Session
-from quorate.data.typed_values import is_typed
+from quorate.data.typed.typed_values import is_typed
 from quorate.data.types import elements, expiry, lists
 from quorate.data.types.streams import access
 from quorate.data.types.streams import entries as stream_entries

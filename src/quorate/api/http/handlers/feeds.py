@@ -20,7 +20,7 @@ from quorate.api.http.parameters import Parameter
 from quorate.api.http.problems import Problem
 from quorate.base.limits import HTTP_PIECE_BYTES
 from quorate.data import feeds
-from quorate.data.typed_values import siblings_of
+from quorate.data.typed.typed_values import siblings_of
 from quorate.node.indexes.declarations import feed_change
 from quorate.node.indexes.feed_protocol import POLL_MS, Repeats
 from quorate.node.versions.context_tokens import encode_context

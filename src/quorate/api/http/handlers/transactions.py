@@ -18,8 +18,8 @@ from quorate.base.keyspace import check_bucket_name, check_key
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX, ISOLATED_KEYS_MAX
 from quorate.data.conditional_writes import Condition, write_if
 from quorate.data.keys import Key
-from quorate.data.lifetimes import BUCKET
 from quorate.data.rights import Need
+from quorate.data.ttls import BUCKET
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.crdt.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
 from quorate.node.versions.context_tokens import decode_context

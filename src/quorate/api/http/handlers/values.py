@@ -18,11 +18,12 @@ from quorate.api.http.call import Call
 from quorate.api.http.handlers.conditions import is_conditional, unmet, write_if_met
 from quorate.api.http.handlers.siblings import answer
 from quorate.api.http.problems import Problem
-from quorate.data import paged_reads, typed_puts
+from quorate.data import paged_reads
 from quorate.data.keys import condition_of_context
-from quorate.data.lifetimes import BUCKET
 from quorate.data.session import Session
-from quorate.data.typed_values import is_typed
+from quorate.data.ttls import BUCKET
+from quorate.data.typed import typed_puts
+from quorate.data.typed.typed_values import is_typed
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.node.versions.context_tokens import encode_context

@@ -112,7 +112,7 @@ def _field(verb: bytes, given: list[bytes]) -> Field:
 
 def _bitfield(read_only: bool) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        fields = await slices.collected(call, _fields(arguments), bitmaps.FIELDS_PER_TURN)
+        fields = await slices.collected(call, _fields(arguments), bitmaps.FIELDS_PER_STEP)
         if read_only and any(field.action != "get" for field in fields):
             raise CallerError("BITFIELD_RO only supports the GET subcommand")
         results = await bitmaps.apply(call, call.key(arguments[1]), fields)

@@ -14,7 +14,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.blocked import Request, Taken, blocking, pause_among_keys
 from quorate.api.resp.call import Call, on_keys
 from quorate.api.resp.command import ANY_NUMBER, WRITE, Command
-from quorate.api.resp.commands import scores
+from quorate.api.resp.commands.zsets import scores
 from quorate.api.resp.options import INTEGER_MAX
 from quorate.api.resp.pops import taking
 from quorate.base.errors import CallerError
@@ -78,7 +78,7 @@ def _pop(call: Call, names: list[bytes], kind: bytes, last: bool, count: int, en
                 continue
             if taken := await queues.take(inside, key, kind, last, count):
                 reply = replies.array([replies.bulk(name_of[key]), *encode(taken, inside.resp3)])
-                return Taken(reply, taken.put_back)
+                return Taken(reply, taken.requeue)
         return None
 
     return Request(list(dict.fromkeys(named)), take, None, kind, offers=partial(queues.holds, kind=kind))
@@ -134,7 +134,7 @@ def _move(call: Call, arguments: list[bytes]) -> Request:
         if waited and not await queues.holds(inside, source, LIST):
             return None
         moved = await queues.move(inside, source, target, from_last, to_last)
-        return None if moved is None else Taken(replies.bulk(moved.value), moved.put_back)
+        return None if moved is None else Taken(replies.bulk(moved.value), moved.requeue)
 
     return Request([source], take, timeout_ms, LIST, (target,), replies.null)
 

@@ -13,7 +13,7 @@ from quorate.api.resp.scan_cursors import CURSOR_MAX
 from quorate.base.errors import CallerError
 from quorate.base.limits import ELEMENTS_MAX
 from quorate.data.glob import Glob, compile_glob, matches
-from quorate.data.slices import ITEMS_PER_TURN
+from quorate.data.slices import ITEMS_PER_STEP
 from quorate.data.types import algebra, elements
 from quorate.node.crdt.elements import values
 
@@ -69,10 +69,10 @@ def sampling(kind: bytes, option: bytes = b"", encode: Callable[[Any, bool], byt
 
 async def _check_sizes(call: Call, found: list[elements.Member], with_values: bool) -> None:
     members_bytes = values_bytes = 0
-    for begin in range(0, len(found), ITEMS_PER_TURN):
+    for begin in range(0, len(found), ITEMS_PER_STEP):
         if begin:
             await call.pause()
-        part = found[begin : begin + ITEMS_PER_TURN]
+        part = found[begin : begin + ITEMS_PER_STEP]
         members_bytes += sum([len(member) for member, _ in part])
         if with_values:
             values_bytes += sum([len(value) for _, value in part if isinstance(value, bytes)])

@@ -11,7 +11,7 @@ from quorate.api.resp.call import Call, DataCommand, on_key
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.options import flag, parse_options
 from quorate.base.errors import CallerError
-from quorate.data.lifetimes import BUCKET, NEVER, TTL_MS_MAX, expiry_after, ttl_until
+from quorate.data.ttls import BUCKET, NEVER, TTL_MS_MAX, expiry_after, ttl_until
 from quorate.data.types import expiry, strings
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.node.crdt.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT

@@ -14,7 +14,7 @@ from quorate.api.resp.command import Handler
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.pipeline import PendingReply
 from quorate.base.failure import Failure
-from quorate.data.lifetimes import BUCKET
+from quorate.data.ttls import BUCKET
 from quorate.data.types.counters import addition
 from quorate.data.types.elements import WRONG_TYPE
 from quorate.data.types.hashes import assignment

@@ -14,9 +14,9 @@ from quorate.api.resp import replies
 from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, Command, Handler
 from quorate.api.resp.commands.connection import ENDING, HTTP
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.liveness import keep_alive
 from quorate.api.resp.notifications import begin_notifications
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED, Subscriber, check_channel, readable
+from quorate.api.sockets import keep_alive
 from quorate.base.errors import CallerError
 from quorate.data.glob import compile_glob, matches
 

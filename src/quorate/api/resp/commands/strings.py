@@ -14,7 +14,7 @@ from quorate.api.resp.commands import plain
 from quorate.api.resp.commands.expiry import expiry_of, invalid_time, ttl_of, ttl_options
 from quorate.api.resp.options import INTEGER_MAX, flag, float_amount, integer_amount, parse_options
 from quorate.base.errors import CallerError
-from quorate.data.lifetimes import TTL_MS_MAX
+from quorate.data.ttls import TTL_MS_MAX
 from quorate.data.types import counters, generic, strings
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_PRESENT

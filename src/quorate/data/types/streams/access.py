@@ -23,7 +23,7 @@ from quorate.node.pages.members import TOO_MUCH
 
 T = TypeVar("T")
 
-ENTRIES_PER_TURN: Final = 1_024
+ENTRIES_PER_STEP: Final = 1_024
 _ENTRY_BYTES: Final = 32
 """The bytes that each entry counts towards the limit of a read, beyond its fields."""
 
@@ -56,7 +56,7 @@ async def entries(
     if not members:
         return None
     stream, found, size_bytes = Stream(members, 0), list[Entry](), 0
-    step = min(ENTRIES_PER_TURN, members.chunk_members())
+    step = min(ENTRIES_PER_STEP, members.chunk_members())
     while True:
         count = step if limit < 0 else min(step, limit - len(found))
         part = await paged_reads.fetching(session.store, partial(stream.entries, first, last, count, reverse))

@@ -11,7 +11,7 @@ from quorate.api.resp.call import Call
 from quorate.api.resp.options import INTEGER_MAX
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
-from quorate.data.types.streams.access import ENTRIES_PER_TURN, Function
+from quorate.data.types.streams.access import ENTRIES_PER_STEP, Function
 from quorate.data.types.streams.stored import ID_MAX, PART_MAX, Entry, Id, each, id_text, parse_id
 
 GROUP: Final = "stream"
@@ -79,7 +79,7 @@ def entries_reply(entries: Sequence[tuple[Id, list[bytes] | None]], resp3: bool)
 
 async def long_entries_reply(call: Call, entries: list[Entry]) -> bytes:
     """Encode entries in steps, so that other requests can run. A long list of `entries` is emptied."""
-    return await long_replies.array(call, entries, lambda one: entry_reply(*one, call.resp3), step=ENTRIES_PER_TURN)
+    return await long_replies.array(call, entries, lambda one: entry_reply(*one, call.resp3), step=ENTRIES_PER_STEP)
 
 
 def no_key_or_group(name: bytes, group: bytes, more: str = "") -> bytes:

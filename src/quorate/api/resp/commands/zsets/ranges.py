@@ -8,7 +8,7 @@ from quorate.api.arguments import integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
-from quorate.api.resp.commands import scores
+from quorate.api.resp.commands.zsets import scores
 from quorate.api.resp.options import INTEGER_MAX
 from quorate.base.errors import CallerError
 from quorate.data.types import sorted_sets

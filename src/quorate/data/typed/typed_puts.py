@@ -23,7 +23,7 @@ from quorate.base.limits import KIB
 from quorate.data import paged_reads, slices
 from quorate.data.failures import Failed
 from quorate.data.session import Session
-from quorate.data.typed_values import as_sibling, as_typed_put
+from quorate.data.typed.typed_values import as_sibling, as_typed_put
 from quorate.data.types.streams.stored import HEAD
 from quorate.dynamo.quorum.requests import FIRST_ATTEMPT, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import majority
@@ -36,7 +36,7 @@ _EXPIRY_SLACK_MS: Final = 5_000
 """Tolerance for comparing expiries. A TTL is rounded to seconds, and counts from the arrival of its attempt."""
 _AGE_STEP_MS: Final = 100
 """Clients round the age of a retry to a multiple of this."""
-_LOOKUPS_PER_TURN: Final = 256
+_LOOKUPS_PER_STEP: Final = 256
 _LARGE_MEMBERS: Final = 100
 _LARGE_BYTES: Final = 64 * KIB
 """A value counts as large above either limit. The first part of an exported collection always is."""
@@ -124,7 +124,7 @@ async def _has_grown_from(session: Session, request: PutRequest, found: GetResul
 
     # If the key has other members, one of them is among the first `len(names) + 2`.
     size, step = await paged_reads.fetching(session.store, lambda: (len(stored), stored.chunk_members()))
-    await paged_reads.in_parts(session, range(min(size, len(names) + 2)), min(step, _LOOKUPS_PER_TURN), compare, len)
+    await paged_reads.in_parts(session, range(min(size, len(names) + 2)), min(step, _LOOKUPS_PER_STEP), compare, len)
     if not times or len(times) < len(names) or not other_times or min(other_times) <= min(times):
         return False
     # Allow for no clock skew here, or an earlier put of the same value could be mistaken for this one.

@@ -12,9 +12,13 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from typing import cast
+from typing import Final, cast
 
+import msgspec
+
+from quorate import _platform
 from quorate._platform import set_socket_option
+from quorate.base import limits
 from quorate.base.limits import TLS_RECEIVE_BYTES
 
 
@@ -36,3 +40,39 @@ def take_in_more(transport: asyncio.BaseTransport | None) -> None:
     """Give an authenticated TLS client a receive buffer of the normal size."""
     if transport is not None and transport.get_extra_info("sslcontext") is not None:
         set_socket_option(transport.get_extra_info("socket"), socket.SOL_SOCKET, socket.SO_RCVBUF, TLS_RECEIVE_BYTES)
+
+
+# Time limits for Redis and HTTP clients.
+
+
+class Timeouts(msgspec.Struct, frozen=True):
+    """The limits, in milliseconds."""
+
+    authentication_ms: float = limits.AUTHENTICATION_TIMEOUT_MS
+    request_ms: float = limits.COMMAND_TIMEOUT_MS
+    """How long a client may stall while it sends a request or reads a reply."""
+    idle_ms: float = limits.CLIENT_IDLE_TIMEOUT_MS
+    sweep_ms: float = limits.CLIENT_SWEEP_INTERVAL_MS
+
+
+# Ask the operating system whether a silent client is still connected.
+
+_KEEPALIVE_S: Final = 60
+_KEEPALIVE_PROBES: Final = 3
+
+
+def keep_alive(transport: asyncio.Transport | None) -> None:
+    """Turn on TCP keepalive. Subscribers and blocked clients have no idle timeout that would detect a lost machine."""
+    if transport is None:
+        return
+    handle = transport.get_extra_info("socket")
+    if handle is not None and not transport.is_closing():
+        _platform.keep_alive(handle, _KEEPALIVE_S, _KEEPALIVE_PROBES)
+
+
+def peer_closed(transport: asyncio.Transport) -> bool:
+    """True if the client has closed or reset the connection. The event loop reports that only later."""
+    handle = transport.get_extra_info("socket")
+    if handle is None:
+        return False
+    return transport.is_closing() or handle.fileno() < 0 or _platform.peer_closed(handle.fileno())

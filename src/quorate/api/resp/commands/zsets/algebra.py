@@ -7,8 +7,8 @@ from typing import Final
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
-from quorate.api.resp.commands import scores
 from quorate.api.resp.commands.collections import counting_common
+from quorate.api.resp.commands.zsets import scores
 from quorate.api.resp.options import counted_keys
 from quorate.base.errors import CallerError
 from quorate.data import slices

@@ -34,10 +34,11 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import stored_bucket
 from quorate.base.limits import REPLICAS_MAX
 from quorate.base.ranges import COUNT_MAX
-from quorate.data import paged_reads, typed_puts
+from quorate.data import paged_reads
 from quorate.data.keys import condition_of_context
-from quorate.data.lifetimes import expiring_at, follows_bucket
-from quorate.data.typed_values import is_typed, siblings_of
+from quorate.data.ttls import expiring_at, follows_bucket
+from quorate.data.typed import typed_puts
+from quorate.data.typed.typed_values import is_typed, siblings_of
 from quorate.dynamo.quorum.requests import AGE_MAX_MS, AGE_UNKNOWN, GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.record import Context, Sibling

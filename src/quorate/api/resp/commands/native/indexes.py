@@ -19,7 +19,7 @@ import msgspec
 from quorate.api.arguments import Convert, cursor, integer_option
 from quorate.api.resp import replies
 from quorate.api.resp.command import ADMIN, ANY_NUMBER, READ, Command
-from quorate.api.resp.commands.kv import got
+from quorate.api.resp.commands.native.kv import got
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
 from quorate.base.errors import CallerError

@@ -15,7 +15,7 @@ from quorate.api.arguments import Convert, cursor, integer_option, prefix
 from quorate.api.resp import replies
 from quorate.api.resp.call import session_for
 from quorate.api.resp.command import ANY_NUMBER, READ, Command
-from quorate.api.resp.commands.kv import got
+from quorate.api.resp.commands.native.kv import got
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
 from quorate.base.keyspace import canonical_name, check_tag

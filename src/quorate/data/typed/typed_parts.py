@@ -24,7 +24,7 @@ from quorate.data import paged_reads, slices
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.session import Session
-from quorate.data.typed_values import as_typed_put, is_typed, siblings_of
+from quorate.data.typed.typed_values import as_typed_put, is_typed, siblings_of
 from quorate.data.types import elements as collections
 from quorate.data.types.elements import WRONG_TYPE
 from quorate.data.types.streams.stored import ENTRIES, HEAD

@@ -21,7 +21,7 @@ from quorate.base.keyspace import check_bucket_name, check_key, split_name, stor
 from quorate.base.limits import RESTORE_BATCH_RECORDS_MAX
 from quorate.base.ranges import COUNT_MAX
 from quorate.data.fan_out import for_each
-from quorate.data.typed_values import is_typed
+from quorate.data.typed.typed_values import is_typed
 from quorate.dynamo.versions.actor import EPOCH_MASK
 from quorate.node.restore.backups import KEEP_MAX, PAUSE_STAGES, Backups
 from quorate.node.restore.loaded_rows import (

@@ -10,8 +10,8 @@ from quorate.api.arguments import NEGATIVE, Convert, integer, integer_option
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
-from quorate.api.resp.commands import scores
 from quorate.api.resp.commands.collections import counting, sampling, scanning
+from quorate.api.resp.commands.zsets import scores
 from quorate.api.resp.options import INTEGER_MAX, counted_keys, parse_options
 from quorate.base.errors import CallerError
 from quorate.data import slices

@@ -15,12 +15,12 @@ from quorate.api.arguments import content_type, integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of
 from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, WRITE, Command
-from quorate.api.resp.commands.kv import got
+from quorate.api.resp.commands.native.kv import got
 from quorate.api.resp.options import transact_clauses
 from quorate.base.databases import PREFIXES
 from quorate.base.keyspace import split_name
 from quorate.data.conditional_writes import Condition, snapshot, write_if
-from quorate.data.lifetimes import BUCKET
+from quorate.data.ttls import BUCKET
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.node.crdt.changes import IF_UNCHANGED

@@ -21,15 +21,15 @@ from quorate.api.arguments import cursor, integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of
 from quorate.api.resp.command import READ, Command
-from quorate.api.resp.commands.parts import asks_for_lifetimes, encoded_part
+from quorate.api.resp.commands.native.parts import asks_for_lifetimes, encoded_part
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name, check_key
 from quorate.base.limits import KEY_BYTES_MAX, LIST_PAGE_KEYS_MAX
 from quorate.base.ranges import COUNT_MAX
 from quorate.data import snapshots
-from quorate.data.lifetimes import follows_bucket
 from quorate.data.session import Failed
+from quorate.data.ttls import follows_bucket
 from quorate.dynamo.versions.record import Sibling
 from quorate.node.store import KeysRequest
 from quorate.node.transactions.snapshots import Place, Snapshot

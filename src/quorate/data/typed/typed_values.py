@@ -21,9 +21,9 @@ from quorate.base.errors import CallerError
 from quorate.base.hyperloglog import REGISTER_MAX, REGISTERS, estimate
 from quorate.base.limits import ELEMENT_NAME_BYTES_MAX, ELEMENTS_MAX, KIB
 from quorate.base.steps import Divided, finished
-from quorate.data import long_json
 from quorate.data.keys import STREAMS_NEED, check_element_name
-from quorate.data.lifetimes import expiry_after
+from quorate.data.ttls import expiry_after
+from quorate.data.typed import long_json
 from quorate.data.types.streams import documents as streams
 from quorate.dynamo.quorum.requests import Collection, GetResult, PutRequest
 from quorate.dynamo.ring.buckets import needs_serialised

@@ -8,14 +8,14 @@ from quorate.api.arguments import Convert, content_type, integer, integer_option
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_key
 from quorate.api.resp.command import READ, WRITE
-from quorate.api.resp.commands.kv import PXAT, with_exact_expiry
+from quorate.api.resp.commands.native.kv import PXAT, with_exact_expiry
 from quorate.api.resp.options import flag, parse_options
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import stored_bucket
 from quorate.base.ranges import COUNT_MAX
-from quorate.data import typed_parts
-from quorate.data.lifetimes import follows_bucket
 from quorate.data.rights import Need, require
+from quorate.data.ttls import follows_bucket
+from quorate.data.typed import typed_parts
 from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.record import Context
