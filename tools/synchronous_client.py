@@ -47,6 +47,23 @@ class Differences:
     """Classes to leave out."""
 
 
+GATHER: Final = """\
+    found: list[Got] = []
+    for start in range(0, len(keys), _CONCURRENT_GETS):
+        found += await asyncio.gather(*map(get, keys[start : start + _CONCURRENT_GETS]))
+    return found
+"""
+
+THREADS: Final = """\
+    with ThreadPoolExecutor(_CONCURRENT_GETS) as pool:
+        return list(pool.map(get, keys))
+"""
+
+BUCKET_OPERATORS: Final = """
+    def __contains__(self, key: Key) -> bool:
+        return self.contains(key)
+"""
+
 MAP_OPERATORS: Final = """
     def __getitem__(self, field: Key) -> Any:
         value = self.get(field, _ABSENT)
@@ -114,7 +131,11 @@ MODULES: Final = {
             ") -> Connecting:": ") -> Client:",
             "return Connecting(": "calls = SyncCalls(",
             "(timeout_ms), tls, region)": "(timeout_ms), tls, region)\n    calls.start()\n    return Client(calls)",
+            "from datetime import": "from concurrent.futures import ThreadPoolExecutor\nfrom datetime import",
+            "_CONCURRENT_GETS = 256": "_CONCURRENT_GETS = 8",
+            GATHER: THREADS,
         },
+        added={"Bucket": BUCKET_OPERATORS},
         removed=("Connecting",),
     ),
     "synchronous_collections.py": Differences(

@@ -152,3 +152,23 @@ def test_a_value_that_is_too_large_is_refused(shared_cluster: Cluster) -> None:
     assert done.returncode == 1
     assert b"a value has at most 8388608 bytes; this one has 8388609" in done.stderr
     assert shared_cluster.cli("get", "b", "large").returncode == 4
+
+
+def test_a_key_can_be_named_as_in_redis_and_a_ttl_can_have_a_unit(shared_cluster: Cluster) -> None:
+    shared_cluster.output("put", "named:a:b", "milk", "--ttl", "1h30m")
+    assert shared_cluster.output("get", "named", "a:b") == shared_cluster.output("get", "named:a:b") == b"milk"
+    with Link(shared_cluster.address(), None) as link:
+        assert 5300 < link.command("TTL", "named:a:b") <= 5400
+    shared_cluster.output("delete", "named:a:b")
+    shared_cluster.output("get", "named", "a:b", code=4)
+    assert shared_cluster.document("bucket", "set", "named", "ttl=2d")["ttl"] == 172_800
+
+
+def test_the_list_of_indexes_counts_their_entries(shared_cluster: Cluster) -> None:
+    with Link(shared_cluster.address(), None) as link:
+        for key, value in {"a": '{"age": 1}', "b": '{"age": 1}', "c": "{}"}.items():
+            link.command("KV.PUT", f"counted:{key}", value, "TYPE", "application/json")
+    shared_cluster.output("index", "create", "counted", "age", "--type", "number")
+    (index,) = shared_cluster.document("index", "list", "counted")["indexes"]
+    assert (index["entries"], index["more_entries"]) == (2, False)
+    assert shared_cluster.output("index", "list", "counted").split()[-2:] == [b"ready", b"2"]

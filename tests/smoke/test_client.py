@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import operator
 from collections.abc import Iterator
+from datetime import timedelta
 
 import pytest
 
@@ -87,3 +89,37 @@ def test_what_the_cluster_refuses_is_a_caller_error(db: quorate.Client) -> None:
     with pytest.raises(CallerError, match="w=9"):
         bucket.put("k", 1, w=9)
     assert not bucket.get("k")
+
+
+def test_many_keys_are_read_in_one_call(db: quorate.Client, shared_cluster: Cluster) -> None:
+    bucket = db.bucket("many")
+    bucket.put("a", {"n": 1})
+    bucket.put("b", "one", context="")
+    bucket.put("b", "two", context="")
+    bucket.map("m").put("field", 1)
+    found = bucket.get_many(iter(["b", "absent", b"a"]))
+    assert [(key, len(got)) for key, got in found.items()] == [("b", 2), ("absent", 0), (b"a", 1)]
+    assert found[b"a"].value == {"n": 1} and bucket.get_many([]) == {}
+    assert [key in bucket for key in ("a", "b", "m", "absent")] == [True, True, True, False]
+    with pytest.raises(CallerError, match="list of keys"):
+        bucket.get_many("ab")
+    eventually("the bucket is listed", lambda: db.bucket_sizes().get("many", {}).get("keys"))
+
+    async def read() -> list[object]:
+        async with quorate.aio.connect(shared_cluster.address(2), timeout_ms=PATIENT_TIMEOUT_MS) as client:
+            found = await client.bucket("many").get_many([*map(str, range(300)), "a"])
+            return [got.value for got in found.values()]
+
+    assert asyncio.run(read()) == [*[None] * 300, {"n": 1}]
+
+
+def test_a_ttl_can_be_a_timedelta(db: quorate.Client) -> None:
+    bucket = db.bucket("timed")
+    bucket.put("k", 1, ttl=timedelta(hours=1))
+    assert 3500 < bucket.ttl("k") <= 3600
+    bucket.expire("k", timedelta(days=1))
+    assert 86_000 < bucket.ttl("k") <= 86_400
+    assert bucket.configure(ttl=timedelta(minutes=2))["ttl"] == 120
+    assert bucket.configure(ttl=timedelta(milliseconds=1))["ttl"] == 1, "0 would mean that values never expire"
+    with pytest.raises(CallerError, match="ttl"):
+        bucket.put("k", 1, ttl=timedelta(milliseconds=-1))

@@ -85,6 +85,9 @@ COMMANDS = {name: entry for group in GROUPS.values() for name, entry in group.it
 Commands without a module come from another package, through the entry point group `quorate.commands`.
 """
 
+SYNONYMS = {"set": "put", "del": "delete", "rm": "delete", "ls": "keys", "scan": "keys", "info": "status"}
+"""What other tools call our commands. An unknown command with such a name gets ours as the suggestion."""
+
 
 class LazyGroup(click.Group):
     def list_commands(self, _ctx: click.Context) -> list[str]:
@@ -104,7 +107,8 @@ class LazyGroup(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """As in click, but suggest similar commands for a mistyped one."""
         if args and args[0] not in COMMANDS and not args[0].startswith("-"):
-            near = difflib.get_close_matches(args[0], COMMANDS, n=2)
+            word = args[0].lower()
+            near = [SYNONYMS[word]] if word in SYNONYMS else difflib.get_close_matches(word, COMMANDS, n=2)
             meant = f" Did you mean {' or '.join(repr(name) for name in near)}?" if near else ""
             ctx.fail(f"No such command {args[0]!r}.{meant}")
         return super().resolve_command(ctx, args)
@@ -146,6 +150,8 @@ def main(arguments: list[str] | None = None) -> NoReturn:
 
 def run(arguments: list[str]) -> int:
     """Run a command; returns its exit code and has printed its error, if any, on stderr."""
+    if arguments[:1] in (["help"], ["version"]):
+        arguments = [*arguments[1:], f"--{arguments[0]}"]
     try:
         result: Any = cli.main(args=arguments, prog_name="quorate", standalone_mode=False)
     except click.exceptions.Exit as end:

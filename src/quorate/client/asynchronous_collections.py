@@ -21,7 +21,7 @@ from quorate.client.wire.collection_commands import (
     SortedSetCommands,
     TypedKey,
 )
-from quorate.client.wire.commands import Key
+from quorate.client.wire.commands import Key, Seconds
 
 T = TypeVar("T")
 CommandsT = TypeVar("CommandsT", bound=TypedKey)
@@ -72,7 +72,7 @@ class Lifetime(_Value[TypedKey]):
     def __init__(self, calls: AsyncCalls, bucket: bytes, key: Key) -> None:
         super().__init__(calls, bucket, TypedKey(bucket, key))
 
-    async def change(self, seconds: int | None, timeout_ms: float | None) -> None:
+    async def change(self, seconds: Seconds | None, timeout_ms: float | None) -> None:
         await self._do(self._commands.expire(seconds), timeout_ms)
 
     async def left(self, timeout_ms: float | None) -> int | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from datetime import timedelta
 from time import monotonic
 from typing import Any, Final
 
@@ -25,12 +26,14 @@ class Index:
         self._name = name
         self._codec = codec
 
-    async def create(self, field: str | None = None, type: str = "text", wait: float = 600) -> dict[str, Any]:
+    async def create(
+        self, field: str | None = None, type: str = "text", wait: float | timedelta = 600
+    ) -> dict[str, Any]:
         """Index `field`, by default the one with the index's name. `type` is "text" or "number". Safe to repeat.
 
         Waits up to `wait` seconds until the existing keys are indexed, and returns the `status` at that time.
         """
-        ends = monotonic() + wait
+        ends = monotonic() + (wait.total_seconds() if isinstance(wait, timedelta) else wait)
         status = self._own(await self._ask("CREATE", self._name, self._name if field is None else field, type))
         while status["state"] != "ready" and monotonic() < ends:
             await asyncio.sleep(_POLL_S)

@@ -3,7 +3,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 from functools import partial
 from ssl import SSLContext
 from time import monotonic, sleep
@@ -22,13 +24,15 @@ from quorate.client.synchronous_locks import Lock
 from quorate.client.synchronous_transactions import Function, run_transaction
 from quorate.client.values import Codec, Got, always_outrun, got_of_reply, merged_value, not_met
 from quorate.client.wire import commands
-from quorate.client.wire.commands import Context, Key
+from quorate.client.wire.commands import Context, Key, Seconds
 from quorate.client.wire.credentials import credentials
 from quorate.client.wire.protocol import Command, Safety
 from quorate.dynamo.ring.ring import Ring
 
 T = TypeVar("T")
+KeyT = TypeVar("KeyT", bound=Key)
 
+_CONCURRENT_GETS = 8
 _CONVERSION_POLL_S = 0.1
 _CONVERSION_POLLS_MAX = 6_000
 
@@ -87,13 +91,25 @@ class Client:
         """Return the properties of each bucket that has any set, by name."""
         return _document(self._calls, commands.buckets_command())
 
+    def bucket_sizes(self) -> dict[str, dict[str, int]]:
+        """Return the estimated `keys` and `bytes` of each bucket that holds data, by name. Raises `Unavailable`."""
+        sizes: dict[str, dict[str, int]] = {}
+        cursor: Any = ""
+        while cursor is not None:
+            page = _document(self._calls, commands.sizes_command(cursor))
+            if not page["complete"]:
+                raise Unavailable("some partitions have no reachable replica, so buckets could be missing")
+            sizes.update({one.pop("bucket"): one for one in page["buckets"]})
+            cursor = page["cursor"]
+        return sizes
+
 
 class Bucket:
     """A named set of keys that share their properties. Get one with `Client.bucket`.
 
     Every call raises `CallerError` for wrong arguments, and `Unavailable` or `Overloaded` if it was certainly not done.
     A write raises `OutcomeUnknown` if it may have been done, and that error's `retry()` repeats it safely. `timeout_ms`
-    limits a call with all its retries.
+    limits a call with all its retries. A TTL is a number of seconds, or a `timedelta`.
     """
 
     __slots__ = ("_calls", "_codec", "_name")
@@ -109,7 +125,7 @@ class Bucket:
         value: Any,
         context: Context | None = None,
         w: int | None = None,
-        ttl: int | None = None,
+        ttl: Seconds | None = None,
         content_type: str | None = None,
         codec: Codec | None = None,
         timeout_ms: float | None = None,
@@ -153,6 +169,23 @@ class Bucket:
         command = commands.get_command(self._name, key, r)
         return got_of_reply(self._calls.execute(command, self._name, timeout_ms), codec or self._codec)
 
+    def get_many(
+        self, keys: Iterable[KeyT], r: int | None = None, codec: Codec | None = None, timeout_ms: float | None = None
+    ) -> dict[KeyT, Got]:
+        """Read `keys` concurrently, and return each with the result of its `get`, which is falsy if it is absent.
+
+        The keys are not read at one instant: use a transaction for that. `timeout_ms` applies to each key.
+        """
+        if isinstance(keys, str | bytes):
+            raise CallerError("get_many takes a list of keys; to read one key, use get")
+        wanted = list(keys)
+        found = _concurrently(partial(self.get, r=r, codec=codec, timeout_ms=timeout_ms), wanted)
+        return dict(zip(wanted, found, strict=True))
+
+    def contains(self, key: Key, timeout_ms: float | None = None) -> bool:
+        """True if `key` holds a value of any type. The value is not transferred."""
+        return self.ttl(key, timeout_ms) is not None
+
     def delete(
         self,
         key: Key,
@@ -187,7 +220,7 @@ class Bucket:
         key: Key,
         change: Callable[[Any], Any],
         merge: Callable[[Any, Any], Any] | None = None,
-        ttl: int | None = None,
+        ttl: Seconds | None = None,
         timeout_ms: float | None = None,
         *,
         attempts: int = commands.UPDATE_ATTEMPTS_DEFAULT,
@@ -221,7 +254,7 @@ class Bucket:
         key: Key,
         change: Callable[[Any], Any],
         merge: Callable[[Any, Any], Any] | None,
-        ttl: int | None,
+        ttl: Seconds | None,
         timeout_ms: float | None,
     ) -> Any:
         total_ms = self._calls.timeout_ms if timeout_ms is None else timeout_ms
@@ -250,7 +283,7 @@ class Bucket:
                     if not time.blames_crowd(monotonic() * 1000):
                         raise
 
-    def _replace(self, key: Key, value: Any, context: str, ttl: int | None, time: UpdateTime) -> None:
+    def _replace(self, key: Key, value: Any, context: str, ttl: Seconds | None, time: UpdateTime) -> None:
         """Write the result of an update. If it times out behind other writes of the key, retry with more time."""
         timeout_ms = time.left_ms(monotonic() * 1000)
         try:
@@ -266,7 +299,7 @@ class Bucket:
         except QuorateError:
             return False
 
-    def expire(self, key: Key, seconds: int | None, timeout_ms: float | None = None) -> None:
+    def expire(self, key: Key, seconds: Seconds | None, timeout_ms: float | None = None) -> None:
         """Set the TTL of `key`, whatever its type. With 0 or None, the key never expires.
 
         This does nothing if the key does not exist, so add something to a counter, map or set first.
@@ -377,7 +410,7 @@ class Bucket:
         """Return the sorted set under `key`, whose members each have a score."""
         return SortedSet(self._calls, self._name, key)
 
-    def lock(self, name: Key, ttl: int = 10, timeout: float = 10) -> Lock:
+    def lock(self, name: Key, ttl: Seconds = 10, timeout: float | timedelta = 10) -> Lock:
         """Return a lock on the key `name`. The bucket must have `conflicts=none`.
 
         The lock expires after `ttl` seconds. Acquiring it waits up to `timeout` seconds for another holder, or not at
@@ -409,6 +442,14 @@ class Bucket:
             if "becomes" not in found:
                 raise Unavailable("the change of conflicts was taken back, by an operator or because a member is down")
         return found
+
+    def __contains__(self, key: Key) -> bool:
+        return self.contains(key)
+
+
+def _concurrently(get: Callable[[Key], Got], keys: Sequence[Key]) -> list[Got]:
+    with ThreadPoolExecutor(_CONCURRENT_GETS) as pool:
+        return list(pool.map(get, keys))
 
 
 def _document(calls: SyncCalls, command: Command) -> dict[str, Any]:

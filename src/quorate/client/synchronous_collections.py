@@ -22,7 +22,7 @@ from quorate.client.wire.collection_commands import (
     SortedSetCommands,
     TypedKey,
 )
-from quorate.client.wire.commands import Key
+from quorate.client.wire.commands import Key, Seconds
 
 T = TypeVar("T")
 CommandsT = TypeVar("CommandsT", bound=TypedKey)
@@ -74,7 +74,7 @@ class Lifetime(_Value[TypedKey]):
     def __init__(self, calls: SyncCalls, bucket: bytes, key: Key) -> None:
         super().__init__(calls, bucket, TypedKey(bucket, key))
 
-    def change(self, seconds: int | None, timeout_ms: float | None) -> None:
+    def change(self, seconds: Seconds | None, timeout_ms: float | None) -> None:
         self._do(self._commands.expire(seconds), timeout_ms)
 
     def left(self, timeout_ms: float | None) -> int | None:

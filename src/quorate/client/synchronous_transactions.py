@@ -12,7 +12,7 @@ from quorate.client.calls.synchronous import SyncCalls
 from quorate.client.policy.pauses import TransactionTime
 from quorate.client.values import Codec, Got
 from quorate.client.wire import commands
-from quorate.client.wire.commands import Key
+from quorate.client.wire.commands import Key, Seconds
 from quorate.client.wire.transaction_log import Replies, TransactionLog
 
 T = TypeVar("T")
@@ -57,7 +57,7 @@ class TransactionBucket:
         self,
         key: Key,
         value: Any,
-        ttl: int | None = None,
+        ttl: Seconds | None = None,
         content_type: str | None = None,
         codec: Codec | None = None,
     ) -> None:

@@ -14,6 +14,7 @@ import click
 
 from quorate.base.errors import StartupError
 from quorate.cli.common.confirmation import check_answerable, yes_option
+from quorate.cli.common.durations import Duration
 from quorate.cli.common.options import json_option, node_options
 from quorate.cli.common.paths import LocalPath
 from quorate.cli.connections.cluster_link import POLL_INTERVAL_S, ClusterLink, pause
@@ -63,10 +64,9 @@ def show_command(data: Path, as_json: bool) -> None:
 @click.option(
     "--timeout",
     "timeout_s",
-    type=click.IntRange(1),
+    type=Duration(click.IntRange(1)),
     default=3600,
-    metavar="SECONDS",
-    help="Time to wait for nodes that are down.  [default: 3600]",
+    help="Time to wait for nodes that are down.  [default: 1h]",
 )
 @yes_option
 @node_options

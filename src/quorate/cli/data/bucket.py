@@ -16,6 +16,7 @@ import click
 from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
 from quorate.cli.common.bucket_names import may_hold_keys
 from quorate.cli.common.confirmation import yes_option
+from quorate.cli.common.durations import in_seconds
 from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Link
@@ -43,7 +44,21 @@ NOTES = {
 defaults_option = click.option("--defaults", is_flag=True, help="Use the cluster's defaults instead of BUCKET.")
 
 
-@click.group("bucket", epilog="\b\nExample:\n  quorate bucket set carts n=3 r=2 w=2 conflicts=siblings")
+class _BucketGroup(click.Group):
+    """Explains that there is no `bucket create`."""
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if cmd_name in ("create", "add", "new"):
+            ctx.fail(
+                "A bucket needs no creating: write to it with `quorate put BUCKET KEY VALUE`. To choose its properties "
+                "first, use `quorate bucket set BUCKET NAME=VALUE`."
+            )
+        return super().get_command(ctx, cmd_name)
+
+
+@click.group(
+    "bucket", cls=_BucketGroup, epilog="\b\nExample:\n  quorate bucket set carts n=3 r=2 w=2 conflicts=siblings"
+)
 def bucket_command() -> None:
     """List, configure, load and delete buckets.
 
@@ -125,7 +140,7 @@ def set_command(
     conflicts=siblings  keep all concurrent values; lww: keep only the latest;
                         none: a majority of the replicas decides each write, for
                         conditions, locks and scripts (r, w and strict cannot be set)
-    ttl=0               seconds until a value expires; 0: never
+    ttl=0               time until a value expires, such as 3600 or 1h; 0: never
     durability=os       a write survives a killed process; fsync: a power cut too
     strict=false        a fallback replaces an unreachable replica; true: no fallbacks
     regions=eu,us       regions that store the bucket; w=each: a write waits for all of them
@@ -136,12 +151,7 @@ def set_command(
     The command waits until then. Ctrl-C stops the wait, not the change; `quorate transfers` shows its progress.
     Changing conflicts needs every member. On a terminal, the command asks before it drops siblings.
     """
-    bucket, properties = (None, arguments) if defaults else (arguments[0], arguments[1:])
-    for text in properties:
-        if "=" not in text:
-            raise click.UsageError(f"a property is written NAME=VALUE, such as r=2; got '{text}'")
-    if not properties or (bucket and "=" in bucket and bucket.partition("=")[0] in _PROPERTIES):
-        raise click.UsageError("name a bucket and what to change, such as: carts r=2")
+    bucket, properties = _parsed(arguments, defaults)
     with ClusterLink(node, password) as link:
         asked = _about(bucket, defaults)
         if not (yes or as_json) and sys.stdin.isatty():
@@ -166,6 +176,17 @@ def set_command(
     for note in [NOTES[value] for name, _, value in (text.partition("=") for text in properties) if value in NOTES]:
         click.echo(note, err=True)
     return OK
+
+
+def _parsed(arguments: tuple[str, ...], defaults: bool) -> tuple[str | None, tuple[str, ...]]:
+    """Split the arguments of `bucket set` into the bucket and its properties, with `ttl` in seconds."""
+    bucket, properties = (None, arguments) if defaults else (arguments[0], arguments[1:])
+    for text in properties:
+        if "=" not in text:
+            raise click.UsageError(f"a property is written NAME=VALUE, such as r=2; got '{text}'")
+    if not properties or (bucket and "=" in bucket and bucket.partition("=")[0] in _PROPERTIES):
+        raise click.UsageError("name a bucket and what to change, such as: carts r=2")
+    return bucket, tuple(f"ttl={in_seconds(text[4:])}" if text.startswith("ttl=") else text for text in properties)
 
 
 def _wait_for_every_member(link: ClusterLink, version: int) -> None:

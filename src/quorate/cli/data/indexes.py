@@ -7,14 +7,16 @@ from typing import Any
 
 import click
 
-from quorate.base.errors import CallerError
+from quorate.base.errors import CallerError, Unavailable
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.cli.common.options import bucket_bytes, node_options, write_bytes
 from quorate.cli.connections.link import Link
 from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
-from quorate.cli.output.tables import progress_bar, show_document, show_line, show_table, table_of
+from quorate.cli.output.tables import progress_bar, show_document, show_line, show_table, shown, table_of
 
 POLL_S = 0.2
+COUNTED_MAX = 10_000
+"""`index list` stops counting here, because counting reads every entry's key with a quorum."""
 
 
 @click.group(
@@ -74,11 +76,30 @@ def drop_command(bucket: str, name: str, node: str, password: str | None, as_jso
 
 @index_command.command("list", epilog="\b\nExample:\n  quorate index list users")
 @click.argument("bucket")
+@click.option("--count-all", is_flag=True, help=f"Count beyond {COUNTED_MAX:,} entries. This reads all indexed keys.")
 @node_options
-def list_command(bucket: str, node: str, password: str | None, as_json: bool) -> None:
-    """List the indexes of BUCKET, and how far they are built."""
+def list_command(bucket: str, count_all: bool, node: str, password: str | None, as_json: bool) -> None:
+    """List the indexes of BUCKET, with their state and number of entries."""
+    stored = bucket_bytes(bucket)
     with Link(node, password) as link:
-        show_document(link.document("KV.INDEX", "LIST", bucket_bytes(bucket)), as_json, _print)
+        document = link.document("KV.INDEX", "LIST", stored)
+        for index in document["indexes"]:
+            index["entries"], index["more_entries"] = _count(link, stored, index["name"], count_all)
+    show_document(document, as_json, _print)
+
+
+def _count(link: Link, bucket: bytes, name: str, count_all: bool) -> tuple[int | None, bool]:
+    """Return an index's number of entries, or None if it cannot be queried now, and whether it may have more."""
+    cursor, count = b"", 0
+    try:
+        while count_all or count < COUNTED_MAX:
+            cursor, keys, *_ = link.command("KV.QUERY", bucket, name, "LIMIT", LIST_PAGE_KEYS_MAX, "CURSOR", cursor)
+            count += len(keys)
+            if not cursor:
+                break
+    except (CallerError, Unavailable):  # It is still being built, or belongs to a DynamoDB table.
+        return None, False
+    return count, bool(cursor)
 
 
 @index_command.command(
@@ -145,10 +166,11 @@ def _print(document: dict[str, Any]) -> None:
     if not document["indexes"]:
         show_line("The bucket has no indexes.")
         return
-    table = table_of("index", "field", "type", "state")
+    table = table_of("index", "field", "type", "state", *["entries"] * ("entries" in document["indexes"][0]))
     for index in document["indexes"]:
         state = "ready" if index["state"] == "ready" else f"building, {index['progress']:.0%}"
-        table.add_row(index["name"], index["field"], index["type"], state)
+        entries = [shown(index["entries"]) + "+" * index["more_entries"]] if "entries" in index else []
+        table.add_row(index["name"], index["field"], index["type"], state, *entries)
     show_table(table)
     if document["missing"]:
         show_line(f"Not counted, because they did not answer: {', '.join(document['missing'])}")

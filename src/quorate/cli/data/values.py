@@ -7,6 +7,7 @@ people go to stderr.
 from __future__ import annotations
 
 import mimetypes
+import os
 import sys
 from pathlib import Path
 from typing import IO, Any
@@ -17,6 +18,7 @@ from quorate.base.errors import CallerError, ConditionNotMet
 from quorate.base.keyspace import canonical_name, check_tag, split_name
 from quorate.base.limits import COMMAND_BYTES_MAX, LIST_PAGE_KEYS_MAX
 from quorate.base.plain_text import operands, printable
+from quorate.cli.common.durations import Duration
 from quorate.cli.common.options import bucket_bytes, key_bytes, node_options, timeout_option, write_bytes
 from quorate.cli.connections.link import Link
 from quorate.cli.exit_codes import SIBLINGS, Ended, NotFound
@@ -45,21 +47,23 @@ if_context_option = click.option(
     "  quorate put names ada 'user 1' --if-absent",
 )
 @click.argument("bucket")
-@click.argument("key")
+@click.argument("key", required=False, metavar="KEY")
 @click.argument("value", required=False)
 @click.option("--file", "source", type=click.File("rb"), help="Read the value from a file, or - for stdin.")
 @context_option
 @click.option("--if-absent", is_flag=True, help="Write only if KEY does not exist. Needs a bucket with conflicts=none.")
 @if_context_option
 @w_option
-@click.option("--ttl", type=click.IntRange(0, TTL_S_MAX), help="Seconds until the value expires; 0: never.")
+@click.option(
+    "--ttl", type=Duration(click.IntRange(0, TTL_S_MAX)), help="Time until it expires, such as 60 or 1h; 0: never."
+)
 @click.option("--type", "content_type", help="Content type.  [default: by the file's name, else text or bytes]")
 @click.option("--strict", is_flag=True, help="Count only the key's own replicas, not fallbacks.")
 @timeout_option
 @node_options
 def put_command(
     bucket: str,
-    key: str,
+    key: str | None,
     value: str | None,
     source: IO[bytes] | None,
     context: str | None,
@@ -80,6 +84,9 @@ def put_command(
     ones as siblings. An empty --context adds a sibling. If the condition of --if-absent or --if-context is not met,
     nothing is written, and the exit code is 7. In a conflicts=none bucket, --context is such a condition.
     """
+    if ":" in bucket and value is None:  # BUCKET:KEY VALUE
+        key, value = None, key
+    bucket, key = _bucket_and_key(bucket, key)
     if if_absent and if_context is not None:
         raise click.UsageError("give either --if-absent or --if-context")
     if value == "-" and source is None:
@@ -107,18 +114,19 @@ def put_command(
     "  quorate get carts alice --json | jq -r .context",
 )
 @click.argument("bucket")
-@click.argument("key")
+@click.argument("key", required=False, metavar="KEY")
 @click.option("--r", type=click.IntRange(min=1), help="Replicas that must answer.  [default: the bucket's r]")
 @timeout_option
 @node_options
 def get_command(
-    bucket: str, key: str, r: int | None, timeout_ms: int | None, node: str, password: str | None, as_json: bool
+    bucket: str, key: str | None, r: int | None, timeout_ms: int | None, node: str, password: str | None, as_json: bool
 ) -> None:
-    """Print the value of KEY.
+    """Print the value of KEY. Like `put` and `delete`, it also takes the name that Redis clients use: BUCKET:KEY.
 
     If there are several concurrent ones, print all of them with their context as JSON and exit with 3. On a terminal,
     control characters are shown as escapes. A file or pipe gets the exact bytes.
     """
+    bucket, key = _bucket_and_key(bucket, key)
     with Link(node, password, patience_ms=timeout_ms) as link:
         context, rows = _get(link, _name(bucket, key), r, timeout_ms)
     if len(rows) > 1:
@@ -142,7 +150,7 @@ def get_command(
     "delete", epilog="\b\nExamples:\n  quorate delete carts alice\n  quorate delete carts alice --context $CONTEXT"
 )
 @click.argument("bucket")
-@click.argument("key")
+@click.argument("key", required=False, metavar="KEY")
 @context_option
 @if_context_option
 @w_option
@@ -150,7 +158,7 @@ def get_command(
 @node_options
 def delete_command(
     bucket: str,
-    key: str,
+    key: str | None,
     context: str | None,
     if_context: str | None,
     w: int | None,
@@ -163,6 +171,7 @@ def delete_command(
 
     A value that another client writes at the same time stays.
     """
+    bucket, key = _bucket_and_key(bucket, key)
     name = _name(bucket, key)
     with Link(node, password, patience_ms=timeout_ms) as link:
         if context is None and if_context is None:
@@ -256,6 +265,16 @@ def _get(link: Link, name: bytes, r: int | None, timeout_ms: int | None) -> tupl
 def _add(arguments: list[bytes | str | int], option: str, value: bytes | str | int | None) -> None:
     if value is not None:
         arguments += [option, value]
+
+
+def _bucket_and_key(bucket: str, key: str | None) -> tuple[str, str]:
+    """Return the bucket and key from two arguments, or from the one argument BUCKET:KEY."""
+    if key is not None:
+        return bucket, key
+    if ":" not in bucket:
+        raise click.MissingParameter(param_type="argument", param_hint="'KEY'")
+    bucket, key = map(os.fsdecode, split_name(os.fsencode(bucket)))
+    return bucket, key
 
 
 def _name(bucket: str, key: str) -> bytes:

@@ -19,6 +19,7 @@ from quorate._platform import names_descriptor, names_stdout
 from quorate.base.errors import CallerError, Unavailable
 from quorate.base.plain_text import printable, printable_json
 from quorate.cli.common.bucket_names import has_properties, unknown_bucket
+from quorate.cli.common.durations import Duration
 from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.common.paths import LocalPath
 from quorate.cli.common.retry import PATIENCE_S_DEFAULT, Patience
@@ -52,8 +53,8 @@ concurrency_option = click.option(
     help="Requests in flight.",
 )  # fmt: skip
 patience_option = click.option(
-    "--patience", "patience_s", type=click.FloatRange(min=0), default=PATIENCE_S_DEFAULT, show_default=True,
-    help="Stop after this many seconds without a success.",
+    "--patience", "patience_s", type=Duration(click.FloatRange(min=0)), default=PATIENCE_S_DEFAULT, show_default=True,
+    help="Stop after this long without a success.",
 )  # fmt: skip
 
 
@@ -198,7 +199,7 @@ async def _announce_ttl(access: ClusterAccess, bucket: bytes, file: Path) -> Non
     with contextlib.suppress(CallerError, Unavailable):
         if ttl := (await access.bucket(bucket).properties())["ttl"]:
             click.echo(
-                f"{file} has no lifetimes, so its values get the bucket's ttl of {ttl} s. To keep them forever, import "
+                f"{file} has no expiries, so its values get the bucket's ttl of {ttl} s. To keep them forever, import "
                 "with --no-bucket-ttl",
                 err=True,
             )
@@ -279,7 +280,8 @@ async def _export(
     patience: Patience,
 ) -> int:
     """Export the bucket, and return the number of keys that were written."""
-    terminal, escapes = sys.stderr.isatty() and not sys.stdout.isatty(), out.isatty()
+    escapes = out.isatty()
+    terminal = sys.stderr.isatty() and not escapes  # A counter would garble lines that go to the terminal.
 
     def on_page(done: int) -> None:
         if terminal:
@@ -304,7 +306,7 @@ async def _export(
                 raise Unavailable("the bucket began to accept transactions during the export. Run the export again")
             count = exporter.keys
     if terminal:
-        click.echo("\r", nl=False, err=True)
+        click.echo("\r\x1b[K", nl=False, err=True)
     return count
 
 

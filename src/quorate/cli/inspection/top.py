@@ -8,6 +8,7 @@ from typing import Any, Final
 import click
 
 from quorate.base.plain_text import printable_line
+from quorate.cli.common.durations import Duration
 from quorate.cli.common.options import node_options
 from quorate.cli.connections.cluster_link import pause
 from quorate.cli.connections.link import Link
@@ -24,10 +25,9 @@ _LISTS: Final = ("hot_keys", "large_keys", "slow_commands")
 )
 @click.option(
     "--wait",
-    type=click.IntRange(0, 86_400),
+    type=Duration(click.IntRange(0, 86_400)),
     default=10,
     show_default=True,
-    metavar="SECONDS",
     help="Wait this long for the search for large keys.",
 )
 @node_options

@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from quorate.base.limits import WORKERS_MAX
+from quorate.cli.common.durations import Duration
 from quorate.cli.common.options import cluster_password_option
 from quorate.cli.common.paths import LocalPath
 from quorate.server.configuration import NodeConfiguration, load_configuration
@@ -73,7 +74,7 @@ from quorate.server.directory.worker_directory import WORKERS_FILE
 @click.option("--tls-optional", is_flag=True, default=None, help="Accept clients without TLS, too.")
 @click.option("--engine", type=click.Choice(["rocksdb", "memory"]), help="Storage engine.  [default: rocksdb]")
 @click.option("--partitions", type=int, help="Partitions of a new cluster, a power of two.  [default: 1024]")
-@click.option("--grace", "grace_s", type=int, metavar="SECONDS", help="Time that a new cluster keeps tombstones.")
+@click.option("--grace", "grace_s", type=Duration(), help="Time that a new cluster keeps tombstones.")
 @click.option(
     "--conflicts", type=click.Choice(["siblings", "lww", "none"]),
     help="Default kind of bucket in a new cluster. Choose none for software made for Redis: locks, lists and scripts "

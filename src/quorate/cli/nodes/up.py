@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from quorate.base.limits import WORKERS_MAX
+from quorate.cli.common.durations import Duration
 from quorate.cli.common.options import cluster_password_option
 from quorate.cli.common.paths import LocalPath
 from quorate.cli.common.program_name import program_name
@@ -51,8 +52,8 @@ _KEPT_FROM_NODES = frozenset({"QUORATE_PASSWORD", "QUORATE_SECRET"})
 @click.option("--engine", type=click.Choice(["rocksdb", "memory"]), help="Storage engine.  [default: rocksdb]")
 @click.option("--partitions", type=int, help="Partitions of a new cluster, a power of two.  [default: 1024]")
 @click.option(
-    "--grace", "grace_s", type=int, metavar="SECONDS",
-    help="Minimum time to keep tombstones of deleted keys.  [default: 86400]",
+    "--grace", "grace_s", type=Duration(),
+    help="Minimum time to keep tombstones of deleted keys.  [default: 1d]",
 )  # fmt: skip
 @click.option(
     "--conflicts", type=click.Choice(["siblings", "lww", "none"]),
@@ -100,6 +101,7 @@ def _announce(plan: LocalCluster, children: list[Child]) -> None:
     count = f"{len(hosts)} nodes" + (f" of {workers} workers" if workers > 1 else "")
     lines = ["", click.style(f"Cluster {verb}: {count}, data in {plan.path}", bold=True)]
     lines += [f"  {line}" for line in host_lines([(name, [child.listen for child in those]) for name, those in hosts])]
+    lines += ["", f"Dashboard: http://{children[0].listen['http']}/ui/"]
     suggestions = _suggestions(children[0].listen["client"], bool(plan.cluster.password))
     lines += ["", "Try in another terminal:", *(f"  {line}" for line in suggestions)]
     lines += ["", "Ctrl-C stops the cluster; the same command resumes it.", ""]

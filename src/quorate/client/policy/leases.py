@@ -11,6 +11,7 @@ when all their clocks are past it. So the tokens of a name only grow, and unused
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
+from datetime import timedelta
 from os import getpid, urandom
 from socket import gethostname
 from time import monotonic
@@ -19,7 +20,7 @@ from typing import Any, Final
 from quorate.base.errors import CallerError, ConditionNotMet, LockNotHeld, OutcomeUnknown, QuorateError, Unavailable
 from quorate.client.policy.pauses import contention_pauses
 from quorate.client.values import Got
-from quorate.client.wire.commands import Key
+from quorate.client.wire.commands import Key, whole_seconds
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.version_vectors import writes_since
 from quorate.node.versions.context_tokens import decode_context
@@ -37,13 +38,14 @@ class Lease:
 
     __slots__ = ("_context", "_ends_s", "_holder", "_name", "_timeout_s", "_ttl_s", "token")
 
-    def __init__(self, name: Key, ttl: int, timeout: float) -> None:
+    def __init__(self, name: Key, ttl: object, timeout: float | timedelta) -> None:
         """Raises `CallerError` if `name`, `ttl` or `timeout` is invalid."""
+        ttl = whole_seconds(ttl)
         if not isinstance(ttl, int) or not 1 <= ttl <= TTL_S_MAX:
             raise CallerError(f"the ttl of a lock is a whole number of seconds from 1 to {TTL_S_MAX}; got {ttl!r}")
         self._name = name
         self._ttl_s = ttl
-        self._timeout_s = timeout
+        self._timeout_s = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
         self._holder = ""
         self._context = ""
         """The context of this client's last write of the lock."""

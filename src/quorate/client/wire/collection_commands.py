@@ -16,7 +16,7 @@ from typing import Any, Final, Generic, TypeVar
 from quorate.base.errors import CallerError, PeerError, WrongType
 from quorate.base.keyspace import slot_of_name
 from quorate.client.values import Codec, encode_value
-from quorate.client.wire.commands import Key, key_text, name_of, seconds_of
+from quorate.client.wire.commands import Key, Seconds, key_text, name_of, seconds_of
 from quorate.client.wire.protocol import Command, Safety, encode
 
 T = TypeVar("T")
@@ -79,7 +79,7 @@ class TypedKey:
             f"the key {self._key!r} holds {held}; read it with {method}({self._key!r}), use another key, or delete it"
         )
 
-    def expire(self, seconds: int | None) -> Question[None]:
+    def expire(self, seconds: Seconds | None) -> Question[None]:
         """Build the command that sets the key's TTL, or removes it for 0 or None. Raises `CallerError` for an invalid
         TTL."""
         lifetime = seconds_of(seconds or 0)

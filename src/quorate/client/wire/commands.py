@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from datetime import timedelta
 from random import Random
 from time import time_ns
 from types import NoneType
@@ -37,6 +38,7 @@ from quorate.net.address import split_address
 
 Key = str | bytes
 Context = str | bytes
+Seconds = int | timedelta
 
 CLUSTER_TIMEOUT_MIN_MS: Final = 5_000
 UPDATE_ATTEMPTS_DEFAULT: Final = 3
@@ -243,9 +245,16 @@ def buckets_command() -> Command:
     return Command("KV.BUCKETS", encode(b"KV.BUCKETS"), bytes, Safety.READ)
 
 
+def sizes_command(cursor: str) -> Command:
+    arguments = [b"CURSOR", cursor.encode()] if cursor else []
+    return Command("KV.SIZES", encode(b"KV.SIZES", *arguments), bytes, Safety.READ)
+
+
 def bucket_command(bucket: bytes, changes: Mapping[str, Any]) -> Command:
     """Build the command that reads a bucket's properties, or applies `changes`. A value of None resets a property."""
-    arguments = [f"{name}={FOLLOW if value is None else value}".encode() for name, value in changes.items()]
+    arguments = [
+        f"{name}={FOLLOW if value is None else whole_seconds(value)}".encode() for name, value in changes.items()
+    ]
     safety = Safety.ONCE if changes else Safety.READ
     return Command("KV.BUCKET", encode(b"KV.BUCKET", bucket, *arguments), bytes, safety)
 
@@ -379,8 +388,17 @@ def _quorum(name: bytes, count: object) -> bytes:
     return option(name, b"%d" % count)
 
 
+def whole_seconds(duration: object) -> object:
+    """Convert a `timedelta` to seconds, away from zero, since a TTL of 0 means "never". Leave other types unchanged."""
+    if not isinstance(duration, timedelta):
+        return duration
+    return duration.days * 86_400 + duration.seconds + (duration.days >= 0 and duration.microseconds > 0)
+
+
 def seconds_of(ttl: object) -> bytes:
     """Encode a TTL as a command's argument. Raises `CallerError` if it is invalid."""
+    if not isinstance(ttl, int):
+        ttl = whole_seconds(ttl)
     if not isinstance(ttl, int) or not 0 <= ttl <= TTL_S_MAX:
         raise CallerError(f"ttl must be a whole number of seconds from 0 (for ever) to {TTL_S_MAX}; got {ttl!r}")
     return b"%d" % ttl

@@ -8,7 +8,7 @@ from quorate.base.errors import CallerError, PeerError
 from quorate.base.keyspace import slot_of_name, split_name
 from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.client.values import Codec, Got, encode_value, got_of_reply
-from quorate.client.wire.commands import seconds_of
+from quorate.client.wire.commands import Seconds, seconds_of
 from quorate.client.wire.protocol import Command, Safety, encode
 
 Replies = dict[bytes, list[Any]]
@@ -40,7 +40,7 @@ class TransactionLog:
         self._check_open()
         return got_of_reply(self._reads.setdefault(name, reply), codec)
 
-    def put(self, name: bytes, value: Any, ttl: int | None, content_type: str | None, codec: Codec | None) -> None:
+    def put(self, name: bytes, value: Any, ttl: Seconds | None, content_type: str | None, codec: Codec | None) -> None:
         self._check_open()
         data, content_type = encode_value(value, content_type, codec)
         self._writes[name] = (b"PUT", name, data, content_type.encode(), b"-1" if ttl is None else seconds_of(ttl))

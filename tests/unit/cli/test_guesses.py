@@ -1,0 +1,43 @@
+"""What a new user is likely to type works, or names the right command."""
+
+from __future__ import annotations
+
+import click
+import pytest
+
+from quorate import __version__
+from quorate.cli.common.durations import Duration
+from quorate.cli.main import run
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "shown"),
+    [
+        ("help", 0, "Exit codes"),
+        ("help put", 0, "Usage: quorate put"),
+        ("help bucket set", 0, "Usage: quorate bucket set"),
+        ("version", 0, __version__),
+        ("set carts alice milk", 2, "'put'"),
+        ("GET carts alice", 2, "'get'"),
+        ("bucket create carts", 2, "quorate bucket set"),
+        ("get carts", 2, "Missing argument 'KEY'"),
+        ("put carts alice milk --ttl soon", 2, "1h30m"),
+    ],
+)
+def test_a_guess_leads_somewhere(line: str, code: int, shown: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(line.split()) == code
+    assert shown in "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [("0", 0), ("90", 90), ("0s", 0), ("100s", 100), ("1.5m", 90), ("1h30m", 5400), ("2w", 1209600)],
+)
+def test_a_duration_is_seconds_or_has_units(text: str, seconds: int) -> None:
+    assert Duration().convert(text, None, None) == seconds
+
+
+@pytest.mark.parametrize("text", ["", "h", "1x", "1h30", "-1h", "0.5s", "500ms", "1 h", "2d"])
+def test_other_durations_are_refused(text: str) -> None:
+    with pytest.raises(click.BadParameter):
+        Duration(click.IntRange(0, 86_400)).convert(text, None, None)
