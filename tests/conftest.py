@@ -27,8 +27,8 @@ from hypothesis.internal.conjecture import providers
 from quorate._compiled import COMPILED
 from quorate._process import settle_garbage_collector
 from quorate.base.errors import StartupError
+from quorate.base.members import Member
 from quorate.cli.nodes.local_cluster import LocalCluster, plan_cluster
-from quorate.dynamo.ring.ring import Member
 from tests.forked import Forked, run_forked
 from tests.free_ports import BLOCKS_MAX, locked_blocks
 from tests.programs import need

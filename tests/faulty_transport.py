@@ -10,9 +10,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
+from quorate.base.members import Departed, Member
 from quorate.base.ports import Scheduler, Transport
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import Departed
 from quorate.net.messages import PeerMessage
 
 DELAYED_MESSAGES_MAX = 65_536

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from heapq import heappop, heappush
 
-from quorate.dynamo.ring.ring import Member
+from quorate.base.members import Member
 from quorate.net.handshake import Credentials, Identity
 from quorate.net.messages import PeerMessage
 from quorate.node.membership.messages import Candidacy, CandidacyReply

@@ -17,7 +17,7 @@ from quorate.adapters.runtime.system import LoopScheduler, SystemClock
 from quorate.adapters.transport.tcp import TcpTransport
 from quorate.adapters.transport.tls import channel_of, make_tls
 from quorate.base.limits import FRAME_BYTES_MAX
-from quorate.dynamo.ring.ring import Member
+from quorate.base.members import Member
 from quorate.net.framing import FrameReader, frame_header
 from quorate.net.handshake import Handshake, Role
 from quorate.node.messages import CODEC

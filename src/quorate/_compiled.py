@@ -49,7 +49,7 @@ CONSTANTS: Final = (
     "quorate/dynamo/gossip/silence.py",
     "quorate/dynamo/quorum/messages.py",
     "quorate/dynamo/quorum/requests.py",
-    "quorate/dynamo/ring/regions.py",
+    "quorate/dynamo/ring/schemes.py",
     "quorate/dynamo/versions/record_types.py",
     "quorate/net/compression.py",
     "quorate/net/handshake.py",

@@ -17,9 +17,9 @@ import uvloop
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock
 from quorate.adapters.transport.tcp import TcpTransport
 from quorate.base.limits import FRAME_BYTES_MAX, MIB
+from quorate.base.members import Member
 from quorate.base.ports import Transport
 from quorate.dynamo.quorum.messages import Read, ReadReply, Write, WriteReply
-from quorate.dynamo.ring.ring import Member
 from quorate.net.messages import PeerMessage
 from quorate.node.messages import CODEC
 from tests.faulty_transport import FaultyTransport

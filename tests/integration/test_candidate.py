@@ -14,11 +14,11 @@ import pytest
 from quorate.adapters.transport.candidate_proof import public_key
 from quorate.base.errors import StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import BucketTable
-from quorate.dynamo.ring.metadata import ClusterMetadata, to_value
-from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import StagedRing
 from quorate.node.membership.messages import CandidacyReply
+from quorate.node.membership.metadata import ClusterMetadata, to_value
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.secrets import ClusterSecret
 from quorate.node.users.users import User

@@ -15,8 +15,8 @@ import pytest
 
 import quorate
 import quorate.aio
+from quorate.base.members import Member
 from quorate.cli.nodes.local_cluster import LocalCluster
-from quorate.dynamo.ring.ring import Member
 from quorate.server.cluster.cluster_file import write_cluster_file
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, plan_on_free_ports
 from tests.long_lines import LongLines

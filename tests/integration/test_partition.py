@@ -23,9 +23,9 @@ from typing import Any, TypeVar
 import pytest
 
 from quorate.base.errors import OutcomeUnknown
+from quorate.base.members import Member
 from quorate.cli.connections.link import Link
 from quorate.cli.nodes.local_cluster import LocalCluster
-from quorate.dynamo.ring.ring import Member
 from quorate.server.cluster.cluster_file import found_cluster, write_cluster_file
 from quorate.server.directory.data_directory import new_id
 from tests.conftest import Cluster

@@ -11,9 +11,8 @@ from typing import Any
 import pytest
 
 from quorate.adapters.transport.tls import channel_of
+from quorate.base.members import Departed, Member
 from quorate.dynamo.quorum.messages import WriteReply
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import Departed
 from quorate.net.handshake import Handshake, Role
 from tests.peer_cluster import credentials, make_identity, make_member, member_id
 from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members, started

@@ -18,16 +18,16 @@ from quorate.adapters.transport.candidate_proof import public_key
 from quorate.adapters.transport.tls import channel_of, make_tls
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.limits import PEER_DIAL_BACK_INTERVAL_MS, PEER_PING_INTERVAL_MS, PEER_SILENCE_TIMEOUT_MS
+from quorate.base.members import Departed, Member
 from quorate.dynamo.quorum.messages import WriteReply
 from quorate.dynamo.ring.buckets import BucketTable
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.metadata import ClusterMetadata, of_value, to_value
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import Departed, staged
+from quorate.dynamo.ring.transition import staged
 from quorate.net.codec import encode_messages
 from quorate.net.framing import frame_header
 from quorate.net.handshake import CANDIDATE, Handshake, HandshakeRefused, Identity, Refusal, RefusalCode, Role
+from quorate.node.membership.create import create_ring
 from quorate.node.membership.messages import Candidacy, CandidacyReply
+from quorate.node.membership.metadata import ClusterMetadata, of_value, to_value
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.secrets import ClusterSecret, id_of_key
 from tests.peer_cluster import (

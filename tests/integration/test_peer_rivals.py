@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.dynamo.ring.ring import Member
+from quorate.base.members import Member
 from tests.free_ports import free_ports
 from tests.transport_peers import Peer, members, started
 

@@ -17,7 +17,7 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from quorate.dynamo.ring.ring import Member
+from quorate.base.members import Member
 from quorate.server.cluster.cluster_file import found_cluster, write_cluster_file
 from quorate.server.directory.data_directory import new_id
 from quorate_testing.sim.random_streams import SeededRng

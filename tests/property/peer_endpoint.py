@@ -11,7 +11,7 @@ from quorate.adapters.transport.connection import PeerConnection
 from quorate.adapters.transport.peer_history import PeerCounters
 from quorate.base.errors import PeerError
 from quorate.base.limits import FRAME_BYTES_MAX
-from quorate.dynamo.ring.ring import Member
+from quorate.base.members import Member
 from quorate.net.framing import FrameReader, frame_header
 from quorate.net.handshake import Handshake, Role
 from quorate.node.messages import CODEC

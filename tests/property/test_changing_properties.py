@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from quorate.node.membership.plans.advance import Quorum
+from quorate.dynamo.ring.schemes import Quorum
 from tests.property.transition_model import (
     DEFAULT,
     LARGE,

@@ -17,7 +17,6 @@ from typing import Any
 
 import pytest
 
-from quorate.dynamo.ring.transition import FORCED_VERSIONS
 from quorate.node.membership.paxos import protocol as rc
 from quorate.node.membership.paxos import voting_rights
 from quorate.node.membership.paxos.chain import RingChain
@@ -25,6 +24,7 @@ from quorate.node.membership.paxos.ledger import Held, LedgerState, Memory
 from quorate.node.membership.paxos.proposer import Proposer
 from quorate.node.membership.paxos.protocol import RingId, RingValue
 from quorate.node.membership.paxos.recovery import RecoveryRound
+from quorate.node.membership.plans.stages import FORCED_VERSIONS
 
 RUNS = 3_000
 STEPS = 40

@@ -10,17 +10,18 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable, majority
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.joint import JointPlacements
-from quorate.dynamo.ring.metadata import ClusterMetadata, of_value, quorums, to_value
-from quorate.dynamo.ring.regions import TOGETHER, members_by_region, regions_of
-from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.schemes import TOGETHER
 from quorate.dynamo.ring.transition import Stage, staged
+from quorate.node.membership.create import create_ring
+from quorate.node.membership.joint import JointPlacements
+from quorate.node.membership.metadata import ClusterMetadata, of_value, quorums, to_value
 from quorate.node.membership.plans import succession
 from quorate.node.membership.plans.advance import may_advance
 from quorate.node.membership.plans.plan import Plan, plan_join, plan_leave, plan_rename, plan_replace
 from quorate.node.membership.plans.region_changes import check_kept, check_unnamed
+from quorate.node.membership.regions import members_by_region, regions_of
 from tests.property.transition_model import member
 from tests.sampling import first_of
 

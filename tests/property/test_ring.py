@@ -10,11 +10,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorate.base.members import Member
 from quorate.dynamo.ring.claim import claim
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.placement import check_ring
 from quorate.dynamo.ring.preference import PreferenceLists
-from quorate.dynamo.ring.ring import Member, Ring
+from quorate.dynamo.ring.ring import Ring
+from quorate.dynamo.ring.validation import check_ring
+from quorate.node.membership.create import create_ring
 from tests.sampling import examples
 
 CLUSTER = "c" * 32

@@ -13,14 +13,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.base.errors import CallerError
+from quorate.base.members import Member
 from quorate.dynamo.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally, PutTally
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.joint import JointPlacements
 from quorate.dynamo.ring.preference import PreferenceLists
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import Side, Stage, StagedRing, abort, begin, move_member, next_stage, staged
-from quorate.node.membership.plans.advance import Quorum, may_advance, sources_awaited
+from quorate.dynamo.ring.schemes import Quorum, sources_awaited
+from quorate.dynamo.ring.transition import Side, Stage, StagedRing, staged
+from quorate.node.membership.create import create_ring
+from quorate.node.membership.joint import JointPlacements
+from quorate.node.membership.plans.advance import may_advance
 from quorate.node.membership.plans.plan import Plan, plan_force, plan_join, plan_leave, plan_replace, plan_weight, start
+from quorate.node.membership.plans.stages import abort, begin, move_member, next_stage
 from tests.property.transition_model import (
     DEFAULT,
     LARGE,

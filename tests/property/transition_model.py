@@ -19,10 +19,12 @@ from random import Random
 
 import msgspec
 
-from quorate.dynamo.ring.joint import Change, JointPlacement, JointPlacements
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import Side, Stage, StagedRing, abort, begin, connecting, next_stage
-from quorate.node.membership.plans.advance import Quorum, may_advance, sources_awaited
+from quorate.base.members import Member
+from quorate.dynamo.ring.schemes import Quorum, sources_awaited
+from quorate.dynamo.ring.transition import Side, Stage, StagedRing
+from quorate.node.membership.joint import Change, JointPlacement, JointPlacements
+from quorate.node.membership.plans.advance import may_advance
+from quorate.node.membership.plans.stages import abort, begin, connecting, next_stage
 
 STATES_MAX = 60_000
 DEFAULT = Quorum(3, 2, 2)

@@ -68,9 +68,10 @@ def json_shape(value: Any) -> Facts:
 
 
 def declared() -> Facts:
+    from quorate.base.members import Member
     from quorate.cli import exit_codes
     from quorate.cli.main import cli
-    from quorate.dynamo.ring.ring import Member, Ring
+    from quorate.dynamo.ring.ring import Ring
     from quorate.server.configuration import NodeConfiguration
 
     for module in map(importlib.import_module, ("quorate", "quorate.aio")):

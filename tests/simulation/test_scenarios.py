@@ -9,9 +9,9 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.requests import PutResult
-from quorate.dynamo.ring.metadata import of_value
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.node.membership.current_ring import LEDGER_KEY
+from quorate.node.membership.metadata import of_value
 from quorate.node.membership.paxos.ledger import LedgerState
 from quorate.node.store import KeysPage, KeysRequest, MembershipChange
 from quorate.storage.documents import opened

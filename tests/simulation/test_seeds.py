@@ -9,8 +9,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from quorate.dynamo.ring.joint import JointPlacements
 from quorate.dynamo.ring.transition import staged
+from quorate.node.membership.joint import JointPlacements
 from quorate_testing.sim import placement_check
 from quorate_testing.sim.batch import replay_command
 from quorate_testing.sim.cluster import add_counts

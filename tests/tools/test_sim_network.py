@@ -8,7 +8,7 @@ from math import inf
 import pytest
 
 from quorate.base.limits import PEER_PING_INTERVAL_MS, PEER_SILENCE_TIMEOUT_MS
-from quorate.dynamo.ring.transition import Departed
+from quorate.base.members import Departed
 from quorate.net.messages import PeerMessage
 from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.reports.messages import StatusRequest

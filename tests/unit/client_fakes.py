@@ -15,7 +15,8 @@ import hiredis
 import msgspec
 
 from quorate.base.keyspace import slot_of_name
-from quorate.dynamo.ring.ring import Member, Ring
+from quorate.base.members import Member
+from quorate.dynamo.ring.ring import Ring
 from tests.free_ports import held_port
 
 HANG = object()

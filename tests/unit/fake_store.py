@@ -15,9 +15,10 @@ from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, canonical_name
 from quorate.base.limits import CLOCK_SKEW_MAX_MS, GRACE_DEFAULT_MS
+from quorate.base.members import Member
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketTable
-from quorate.dynamo.ring.ring import Member, Ring
+from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Context, Record
 from quorate.node.crdt.changes import IF_PRESENT, IF_UNCHANGED
 from quorate.node.crdt.writes import ElementWrite

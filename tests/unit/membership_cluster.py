@@ -10,13 +10,13 @@ import msgspec
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
+from quorate.base.members import Member
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.requests import GetResult, PutResult
-from quorate.dynamo.ring.metadata import of_value
-from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import Stage, StagedRing
 from quorate.net.messages import PeerMessage
 from quorate.node.membership.messages import Candidacy, CandidacyReply, StandingReply
+from quorate.node.membership.metadata import of_value
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.plans.driver import UNASKED
 from quorate.node.store import Admin, MembershipChange

@@ -13,17 +13,17 @@ import msgspec
 from quorate.base import node_ports
 from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
+from quorate.base.members import Departed, Member
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketTable, copies_for, table_with
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.metadata import ClusterMetadata, to_value
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import Departed, StagedRing, staged
+from quorate.dynamo.ring.transition import StagedRing, staged
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Context
 from quorate.net.messages import PeerMessage
+from quorate.node.membership.create import create_ring
+from quorate.node.membership.metadata import ClusterMetadata, to_value
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.plans.succession import hosts_of
 from quorate.node.membership.secrets import ClusterSecret

@@ -11,8 +11,9 @@ from quorate.api import logins
 from quorate.base import limits
 from quorate.base.options import NodeOptions
 from quorate.cli.nodes import local_cluster
-from quorate.dynamo.ring import buckets, metadata
+from quorate.dynamo.ring import buckets
 from quorate.node.buckets import bucket_epochs
+from quorate.node.membership import metadata
 from quorate.node.transactions import snapshots
 from quorate.node.users import users
 from quorate.server import configuration

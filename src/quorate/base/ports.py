@@ -17,8 +17,7 @@ from typing import Any, Protocol
 import msgspec
 
 from quorate.base.errors import StorageError
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import Departed
+from quorate.base.members import Departed, Member
 
 
 class Clock(Protocol):

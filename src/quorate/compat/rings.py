@@ -12,8 +12,8 @@ A migrated ring differs from the original in three fields:
     migration      marks the cluster as migrated, and names the buckets whose transactions left no traces
 
 A plan under way continues. Level 1 chose the deciding regions of a `conflicts=none` bucket among those of both sides of
-a plan, and later levels look at each side alone (`dynamo.ring.regions`). Members therefore fill their replicas again,
-and a plan whose reads would move to other regions is not migrated (`misread_buckets`).
+a plan, and later levels look at each side alone (`node.membership.regions`). Members therefore fill their replicas
+again, and a plan whose reads would move to other regions is not migrated (`misread_buckets`).
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.keyspace import stored_bucket
 from quorate.compat.levels import FIRST_LEVEL, UNTRACED_LEVEL
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.dynamo.ring.metadata import ClusterMetadata, of_value, to_value
-from quorate.dynamo.ring.regions import bits_of, deciding_bits, regions_keeping, regions_of, sizes_of
+from quorate.node.membership.metadata import ClusterMetadata, of_value, to_value
 from quorate.node.membership.paxos.ledger import LedgerState
 from quorate.node.membership.paxos.protocol import RingValue
+from quorate.node.membership.regions import bits_of, deciding_bits, regions_keeping, regions_of, sizes_of
 from quorate.node.transactions.traces import ANY, TRACED_BUCKETS_MAX
 
 _decode: Final = msgspec.msgpack.Decoder(ClusterMetadata).decode

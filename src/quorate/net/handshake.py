@@ -62,8 +62,7 @@ import msgspec
 
 from quorate.base.errors import PeerError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, UPGRADE_ADVICE
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import Departed
+from quorate.base.members import Departed, Member
 from quorate.net.framing import Body
 from quorate.node.membership.secrets import ACCEPTED_MAX
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import Any, TypeVar
 
@@ -10,9 +10,6 @@ from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.node_ports import Ports
 from quorate.base.steps import Wait as Wait  # noqa: PLC0414
 from quorate.base.steps import run as run  # noqa: PLC0414
-from quorate.dynamo.gossip.gather import Answers, ask
-from quorate.dynamo.gossip.peers import Peers
-from quorate.net.messages import PeerMessage
 
 T = TypeVar("T")
 
@@ -63,72 +60,6 @@ def admission(ports: Ports, background: BackgroundAdmission, operations: int) ->
                 ports.scheduler.call_later(background.delay_ms(), take)
 
         take()
-
-    return Wait(start)
-
-
-def answer(peers: Peers, member: int, question: Callable[[int], PeerMessage], timeout_ms: float) -> Wait[Any]:
-    """Ask `member` the message that `question(id)` makes; its reply, or None if none came in time."""
-
-    def start(resume: Callable[[Any], None]) -> None:
-        ask(peers, [member], question, timeout_ms, lambda found: resume(found.get(member)))
-
-    return Wait(start)
-
-
-def answers(
-    peers: Peers, members: Sequence[int], question: Callable[[int], PeerMessage], timeout_ms: float
-) -> Wait[Answers]:
-    """Ask all `members` the message that `question(id)` makes; what came in time."""
-    return Wait(lambda resume: ask(peers, members, question, timeout_ms, resume))
-
-
-def answers_until(
-    ports: Ports,
-    peers: Peers,
-    members: Sequence[int],
-    question: Callable[[int], PeerMessage],
-    timeout_ms: float,
-    is_enough: Callable[[Answers], bool],
-    hedge_ms: float = 0,
-    ask_self: Callable[[PeerMessage, Callable[[PeerMessage], None]], None] | None = None,
-) -> Wait[Answers]:
-    """As `answers`, but it ends as soon as they are enough.
-
-    With `hedge_ms`, each member is asked only when the one before it has failed, or has been silent for that long.
-    With `ask_self`, `members` may include this node.
-    """
-
-    def start(resume: Callable[[Answers], None]) -> None:
-        found: Answers = {}
-        unasked, awaited = list(members), list(members)
-        ends_ms, has_ended = ports.clock.monotonic_ms() + timeout_ms, False
-
-        def go_on() -> None:
-            nonlocal has_ended
-            if has_ended:
-                return
-            if not awaited or is_enough(found):
-                has_ended = True
-                resume(dict(found))
-            elif unasked:
-                member = unasked.pop(0)
-                if ask_self is not None and member == peers.own_number:
-                    ask_self(question(0), lambda reply: on_end(member, {member: reply}))
-                else:
-                    left_ms = max(1, ends_ms - ports.clock.monotonic_ms())
-                    ask(peers, [member], question, left_ms, partial(on_end, member))
-                if not hedge_ms:
-                    go_on()
-                elif unasked:
-                    ports.scheduler.call_later(hedge_ms, lambda: go_on() if member in awaited else None)
-
-        def on_end(member: int, answered: Answers) -> None:
-            awaited.remove(member)
-            found.update(answered)
-            go_on()
-
-        go_on()
 
     return Wait(start)
 

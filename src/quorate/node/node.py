@@ -19,6 +19,7 @@ from quorate.base.errors import CallerError, PeerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, check_bucket_name, check_key, storage_key
 from quorate.base.measures import Measures
+from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import Cause, ReadOnlyMode
 from quorate.dynamo.gossip.health import Health
@@ -55,7 +56,6 @@ from quorate.dynamo.repair.messages import (
 )
 from quorate.dynamo.repair.trees import Trees
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import StagedRing
 from quorate.dynamo.versions.record_types import Record
 from quorate.net.dispatch import Handler

@@ -34,7 +34,6 @@ from quorate.dynamo.quorum.put_plan import PutPlan, plan_put
 from quorate.dynamo.quorum.requests import GetRequest, PutReply, PutRequest, PutResult
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import needs_serialised
-from quorate.dynamo.ring.ring import shown_region
 from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
 from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record
 from quorate.dynamo.versions.records import Previous
@@ -65,6 +64,7 @@ from quorate.node.leases.origin_nodes import OriginNodes
 from quorate.node.leases.quorum_lease import Grantor
 from quorate.node.leases.requeue import Requeuer
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.regions import shown_region
 from quorate.node.pages.replica.incremental_writes import select
 from quorate.node.pages.replica.paged_puts import PagedPuts
 from quorate.node.pages.selections import LongSelection

@@ -48,14 +48,14 @@ from quorate.base.limits import (
     HTTP_CONNECTIONS_MAX,
     PEER_CONNECTIONS_MAX,
 )
+from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Clock, Engine
 from quorate.compat.startup.upgrading import upgrade_directory
 from quorate.dashboard.assets import load_assets
-from quorate.dynamo.ring.metadata import of_value, read_ring
-from quorate.dynamo.ring.ring import Member
 from quorate.net.handshake import Identity as PeerIdentity
+from quorate.node.membership.metadata import of_value, read_ring
 from quorate.node.membership.plans.losses import listed
 from quorate.node.messages import CODEC
 from quorate.node.node import Node

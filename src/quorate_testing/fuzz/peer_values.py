@@ -11,8 +11,8 @@ import msgspec
 
 from quorate.base.errors import PeerError
 from quorate.base.ports import Space
-from quorate.dynamo.ring.metadata import of_value, to_value
 from quorate.dynamo.versions.actor import make_actor
+from quorate.node.membership.metadata import of_value, to_value
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.storage.envelope import digest_of
 from quorate_testing.fuzz.typed_values import NOTHING

@@ -14,9 +14,9 @@ from quorate.base.node_ports import Ports
 from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketTable, copies_for
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.metadata import ClusterMetadata, to_value
 from quorate.dynamo.ring.transition import staged
+from quorate.node.membership.create import create_ring
+from quorate.node.membership.metadata import ClusterMetadata, to_value
 from quorate.node.node import Node
 from quorate.node.reports.activity import NodeHistory
 from quorate.node.reports.activity_survey import ActivityReports

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 
-from quorate.dynamo.ring.regions import members_by_region
 from quorate.dynamo.versions.record import VersionVector
 from quorate.node.membership.messages import Candidacy
+from quorate.node.membership.regions import members_by_region
 from quorate.node.node import Node
 from quorate.node.store import MembershipChange
 from quorate_testing.sim.cluster import Cluster

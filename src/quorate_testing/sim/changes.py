@@ -21,12 +21,12 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from quorate.base.failure import Failure
+from quorate.base.members import Member
 from quorate.base.ports import Space
 from quorate.dynamo.hints.hint import split_hint_key
-from quorate.dynamo.ring.metadata import voters
-from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import StagedRing, Transition
 from quorate.net.messages import PeerMessage
+from quorate.node.membership.metadata import voters
 from quorate.node.node import Node
 from quorate.node.store import Admin, MembershipChange, Remedy
 from quorate_testing.sim.candidates import Candidates, region_plan

@@ -11,14 +11,14 @@ from collections.abc import Callable, Mapping
 from quorate.base.errors import StorageError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.base.keyspace import canonical_name, slot_of_name, split_storage_key, storage_key
+from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.ring.buckets import BucketProperties, BucketTable, table_with
-from quorate.dynamo.ring.metadata import ClusterMetadata, to_value
-from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import StagedRing, staged
 from quorate.dynamo.versions.record import Context, VersionVector, decode_record
+from quorate.node.membership.metadata import ClusterMetadata, to_value
 from quorate.node.membership.paxos.ledger import Memory
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.node import Node

@@ -6,8 +6,9 @@ from typing import Final
 
 import msgspec
 
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.ring import Member, Ring
+from quorate.base.members import Member
+from quorate.dynamo.ring.ring import Ring
+from quorate.node.membership.create import create_ring
 
 CLUSTER_ID = "5" * 32
 REGIONS: Final = ("eu", "us", "ap")

@@ -8,11 +8,11 @@ has asked for must be as many as the hosts suggest.
 from __future__ import annotations
 
 from quorate.dynamo.ring.buckets import copies_for
-from quorate.dynamo.ring.joint import JointPlacements
-from quorate.dynamo.ring.metadata import ClusterMetadata
-from quorate.dynamo.ring.regions import members_by_region
 from quorate.dynamo.ring.transition import StagedRing
+from quorate.node.membership.joint import JointPlacements
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.plans.succession import hosts_of
+from quorate.node.membership.regions import members_by_region
 from quorate_testing.sim.history import Violation
 
 

@@ -16,12 +16,12 @@ import msgspec
 
 from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.dynamo.ring.joint import JointPlacement, JointPlacements
-from quorate.dynamo.ring.metadata import ClusterMetadata, of_value
-from quorate.dynamo.ring.regions import regions_of
+from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import StagedRing, Transition
+from quorate.node.membership.joint import JointPlacement, JointPlacements
+from quorate.node.membership.metadata import ClusterMetadata, of_value
 from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.membership.plans.advance import Quorum
+from quorate.node.membership.regions import regions_of
 from quorate_testing.sim.history import Violation
 
 RECENT_US = 30_000_000

@@ -18,8 +18,8 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.dynamo.ring.regions import regions_of
 from quorate.dynamo.versions.record import VersionVector
+from quorate.node.membership.regions import regions_of
 from quorate.node.regions.replication import FAR_TIMEOUT_MS
 from quorate.node.store import Admin
 from quorate_testing.sim.availability import Availability

@@ -11,9 +11,8 @@ from collections.abc import Sequence
 from math import inf
 from typing import TYPE_CHECKING
 
+from quorate.base.members import Departed, Member
 from quorate.base.ports import PeerHandler
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import Departed
 from quorate.net.codec import encode_messages
 from quorate.net.messages import PeerMessage
 from quorate_testing.sim.clocks import MachineClock

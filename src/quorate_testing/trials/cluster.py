@@ -21,8 +21,8 @@ from typing import Any, Final
 
 from quorate.base.errors import QuorateError, StartupError
 from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
+from quorate.base.members import Member
 from quorate.dynamo.ring.preference import PreferenceLists
-from quorate.dynamo.ring.ring import Member
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, write_cluster_file
 from quorate.server.directory.data_directory import new_id
 from quorate.server.network.client_ports import bind

@@ -5,19 +5,21 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.failure import Failure
+from quorate.base.members import Member
 from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.claim import claim
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.joint import JointPlacements
-from quorate.dynamo.ring.placement import check_ring
 from quorate.dynamo.ring.preference import PreferenceLists
-from quorate.dynamo.ring.ring import Member, Ring
-from quorate.dynamo.ring.transition import StagedRing, next_stage, staged
+from quorate.dynamo.ring.ring import Ring
+from quorate.dynamo.ring.schemes import Quorum
+from quorate.dynamo.ring.transition import StagedRing, staged
+from quorate.dynamo.ring.validation import check_ring
+from quorate.node.membership.create import create_ring
 from quorate.node.membership.current_ring import HESITATION_MS
-from quorate.node.membership.plans.advance import Quorum
+from quorate.node.membership.joint import JointPlacements
 from quorate.node.membership.plans.plan import Plan, plan_join, plan_leave, plan_replace, start
+from quorate.node.membership.plans.stages import next_stage
 from quorate.node.store import Admin, MembershipChange
 from tests.guarantees.support.clusters import add_members, configure, read_and_delete
 from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, lose_hints

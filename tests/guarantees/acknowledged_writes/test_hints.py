@@ -9,9 +9,9 @@ from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.hints.handoff import DETOUR_INTERVAL_MS
 from quorate.dynamo.quorum.requests import PutResult
-from quorate.dynamo.ring.create import create_ring
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import staged
+from quorate.node.membership.create import create_ring
 from quorate.node.membership.current_ring import LEDGER_KEY
 from quorate.node.store import MembershipChange
 from tests.unit.collecting import GRACE_HOURS

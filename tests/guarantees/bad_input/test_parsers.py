@@ -30,8 +30,6 @@ from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, unpack_hint
 from quorate.dynamo.quorum.messages import HintedWrite, Read, Write
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketTable
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.metadata import ClusterMetadata, of_value, to_value
 from quorate.dynamo.ring.transition import staged
 from quorate.dynamo.versions.actor import EPOCH_GIVEN_MAX, EPOCH_MASK
 from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
@@ -40,6 +38,8 @@ from quorate.net.codec import encode_messages
 from quorate.net.framing import FrameReader, frame_header
 from quorate.net.handshake import Handshake, Role
 from quorate.node.listing.listing import decode_cursor
+from quorate.node.membership.create import create_ring
+from quorate.node.membership.metadata import ClusterMetadata, of_value, to_value
 from quorate.node.membership.paxos.protocol import RingValue, value_fault
 from quorate.node.messages import CODEC
 from quorate.node.peers.incarnations import Greeting, encode_greeting

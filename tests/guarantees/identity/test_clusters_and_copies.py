@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from quorate.base.errors import PeerError
-from quorate.dynamo.ring.metadata import of_value, to_value
 from quorate.net.handshake import CANDIDATE, NONCE_BYTES, Handshake, HandshakeRefused, Identity, RefusalCode, Role
 from quorate.net.messages import PeerMessage
+from quorate.node.membership.metadata import of_value, to_value
 from quorate.node.membership.paxos.protocol import Accept, Announcement, Ballot, Prepare, RingValue
 from tests.conftest import QUORATE, NodeProcess
 from tests.conftest import Cluster as RealCluster

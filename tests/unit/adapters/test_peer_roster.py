@@ -6,8 +6,7 @@ import msgspec
 import pytest
 
 from quorate.adapters.transport.roster import Roster
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import Departed
+from quorate.base.members import Departed, Member
 from tests.peer_cluster import make_member, member_id
 
 MEMBERS = [make_member(number) for number in (1, 2, 3)]

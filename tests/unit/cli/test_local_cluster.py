@@ -12,7 +12,7 @@ from quorate.base.errors import StartupError
 from quorate.cli.nodes.local_cluster import NODES_MAX, PROCESSES_MAX, _members, _refuse_orphans, base_port, plan_cluster
 from quorate.cli.nodes.supervisor import RunOptions, Supervisor
 from quorate.cli.nodes.up import _suggestions
-from quorate.dynamo.ring.metadata import of_value
+from quorate.node.membership.metadata import of_value
 from quorate.server.cluster.cluster_file import write_cluster_file
 from quorate.server.cluster.identity import establish, identify
 from quorate.server.configuration import NodeConfiguration

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from quorate.base.members import Member
 from quorate.client.connections.streams import Connection, StreamNode, Traffic
 from quorate.client.policy.routing import Node, Router
-from quorate.dynamo.ring.ring import Member, Ring
+from quorate.dynamo.ring.ring import Ring
 
 
 def ring_of(numbers: list[int], version: int = 1, partitions: int = 16, cluster_id: str = "c" * 32) -> Ring:

@@ -8,11 +8,13 @@ import pytest
 
 from quorate.base.errors import CallerError, Unavailable
 from quorate.base.limits import RING_POLL_INTERVAL_MS
+from quorate.base.members import Member
 from quorate.client.policy.housekeeping import Timetable, learn_ring, replicas_of_buckets
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind
-from quorate.dynamo.ring.ring import Member, Ring
-from quorate.dynamo.ring.transition import Side, begin, next_stage, staged
+from quorate.dynamo.ring.ring import Ring
+from quorate.dynamo.ring.transition import Side, staged
+from quorate.node.membership.plans.stages import begin, next_stage
 
 REFUSED = AttemptFailure(FailureKind.NOT_SENT, "refused")
 

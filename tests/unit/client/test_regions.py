@@ -8,13 +8,14 @@ import pytest
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import SLOTS
+from quorate.base.members import Member
 from quorate.client.policy.regions import Regions
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.commands import bucket_command, get_command, put_command
 from quorate.client.wire.protocol import NO_SLOT
 from quorate.client.wire.ring_reply import Placement
-from quorate.dynamo.ring.claim import claim_regions
-from quorate.dynamo.ring.ring import Member, Ring
+from quorate.dynamo.ring.ring import Ring
+from quorate.node.membership.create import claim_regions
 from tests.long_lines import LongLines
 from tests.unit.client_fakes import HANG, FakeCluster, FakeNode
 from tests.unit.client_flavours import connected

@@ -13,13 +13,14 @@ from quorate.base.limits import (
     RETRY_TOKENS_MAX,
     RETRY_TOKENS_PER_S,
 )
+from quorate.base.members import Member
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.collection_commands import CounterCommands, SetCommands
 from quorate.client.wire.commands import bucket_command, get_command, put_command, status_command
 from quorate.client.wire.protocol import MAY_BE_DONE, AttemptFailure, Command, FailureKind, Safety
-from quorate.dynamo.ring.ring import Member, Ring
+from quorate.dynamo.ring.ring import Ring
 from tests.sampling import examples
 
 TIMEOUT_MS = 1_000

@@ -9,10 +9,11 @@ from hypothesis import strategies as st
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import RECONNECT_DELAY_MAX_MS, SLOTS
+from quorate.base.members import Member
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.protocol import NO_SLOT, AttemptFailure, FailureKind
 from quorate.dynamo.ring.preference import PreferenceLists
-from quorate.dynamo.ring.ring import Member, Ring
+from quorate.dynamo.ring.ring import Ring
 from tests.sampling import examples
 from tests.unit.client.examples import ring_of, router_of
 

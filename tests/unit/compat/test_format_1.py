@@ -17,7 +17,6 @@ from quorate.cli.import_export.journal import Journal, Progress, fingerprint, fi
 from quorate.cli.import_export.rows import open_rows
 from quorate.compat.format_1.records import converted_record
 from quorate.compat.format_1.ring import converted_ring, founding_ring
-from quorate.dynamo.ring.metadata import of_value
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.actor import epoch_of, first_epoch, member_of
 from quorate.dynamo.versions.record import (
@@ -31,6 +30,7 @@ from quorate.dynamo.versions.record import (
 )
 from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.registers import decode_register, encode_register
+from quorate.node.membership.metadata import of_value
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.versions.algebra import sync, update
 from quorate.node.versions.context_tokens import decode_context, encode_context

@@ -12,12 +12,13 @@ from quorate.base.ports import Space
 from quorate.compat.rings import first_ring, migrated_ring, misread_buckets
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.metadata import ClusterMetadata, following, of_value, to_value
-from quorate.dynamo.ring.transition import Stage, begin, next_stage, side_of, staged
+from quorate.dynamo.ring.transition import Stage, side_of, staged
+from quorate.node.membership.create import create_ring
 from quorate.node.membership.current_ring import FILLED_KEY, LEDGER_KEY
+from quorate.node.membership.metadata import ClusterMetadata, following, of_value, to_value
 from quorate.node.membership.paxos.ledger import LedgerState
 from quorate.node.membership.paxos.protocol import Accepted, Ballot, RingValue
+from quorate.node.membership.plans.stages import begin, next_stage
 from quorate.node.store import Admin, MembershipChange
 from quorate.node.transactions.traces import ANY, Traces
 from quorate.storage.documents import opened, sealed

@@ -22,6 +22,7 @@ from quorate.adapters.transport.tls import make_tls
 from quorate.base.errors import NewerFormat, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, UPGRADE_ADVICE
 from quorate.base.keyspace import canonical_name, slot_of_name, split_storage_key
+from quorate.base.members import Member
 from quorate.base.ports import Space, Witness
 from quorate.cli.nodes.local_cluster import plan_cluster
 from quorate.cli.nodes.worker_host import run_host
@@ -31,13 +32,13 @@ from quorate.compat.startup.old_peers import levels_at
 from quorate.dynamo.gossip.gossiper import GENERATION_KEY
 from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
 from quorate.dynamo.ring.buckets import BucketTable
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.joint import JointPlacements
-from quorate.dynamo.ring.metadata import ClusterMetadata, of_value, to_value
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import begin, next_stage, side_of, staged
+from quorate.dynamo.ring.transition import side_of, staged
 from quorate.dynamo.versions.record import decode_record
+from quorate.node.membership.create import create_ring
+from quorate.node.membership.joint import JointPlacements
+from quorate.node.membership.metadata import ClusterMetadata, of_value, to_value
 from quorate.node.membership.paxos.ledger import LedgerState
+from quorate.node.membership.plans.stages import begin, next_stage
 from quorate.node.membership.secrets import id_of_key
 from quorate.node.tombstones.stamp_store import PREFIX as STAMPS_PREFIX
 from quorate.node.tombstones.stamps import CollectionStamps

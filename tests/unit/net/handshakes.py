@@ -8,8 +8,7 @@ import msgspec
 import pytest
 
 from quorate.base.limits import HANDSHAKE_FRAME_BYTES_MAX
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import Departed
+from quorate.base.members import Departed, Member
 from quorate.net.handshake import NONCE_BYTES, Handshake, HandshakeRefused, Identity, Role
 from tests.peer_cluster import SECRET, credentials, make_identity, make_member, member_id
 

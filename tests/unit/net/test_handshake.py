@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from quorate.base.feature_level import UPGRADE_ADVICE
 from quorate.base.limits import HANDSHAKE_FRAME_BYTES_MAX
-from quorate.dynamo.ring.transition import Departed
+from quorate.base.members import Departed
 from quorate.net.handshake import (
     CANDIDATE,
     NONCE_BYTES,

@@ -11,9 +11,9 @@ from msgspec import inspect
 
 from quorate.dynamo.gossip.gossip import MemberState
 from quorate.dynamo.quorum.messages import Read, Write
-from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.versions.record import Context, Record
 from quorate.net.messages import PeerMessage
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.messages import CODEC
 from quorate.node.peers.incarnations import Greeting
 
@@ -29,7 +29,7 @@ LIMITED_BY_THE_FRAME = [
 ]
 """A record that was once accepted must always be able to travel."""
 CHECKED_AS_A_WHOLE = ["BucketTable", "BucketSettings"]
-"""By `dynamo.ring.metadata.of_value`."""
+"""By `node.membership.metadata.of_value`."""
 
 
 def unbounded(kind: inspect.Type, where: str) -> Iterator[str]:

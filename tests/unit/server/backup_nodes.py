@@ -10,9 +10,9 @@ from quorate.adapters.storage import rocksdb_copy
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.base.ports import Space
 from quorate.dynamo.ring.buckets import BucketTable
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.ring.transition import staged
+from quorate.node.membership.create import create_ring
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.server.backups.parts import Part, StoredFile
 from quorate.server.backups.writer import PartWriter, Progress
 from tests.unit.small_cluster import member

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from quorate.dynamo.ring.ring import Member
+from quorate.base.members import Member
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster
 
 

@@ -8,10 +8,10 @@ import pytest
 from quorate.base.errors import PeerError, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.dynamo.ring.buckets import BucketTable
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.metadata import ClusterMetadata, of_another_cluster, of_value, to_value, without_secrets
 from quorate.dynamo.ring.transition import staged
 from quorate.net.handshake import Credentials
+from quorate.node.membership.create import create_ring
+from quorate.node.membership.metadata import ClusterMetadata, of_another_cluster, of_value, to_value, without_secrets
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.secrets import ClusterSecret, id_of_key
 from quorate.server.cluster.cluster_secrets import SecretsInUse, credentials_of

@@ -13,9 +13,9 @@ import socket
 from msgspec.structs import replace
 
 from quorate.base.plain_text import shell_word
-from quorate.dynamo.ring.metadata import of_value, without_secrets
 from quorate.net.address import split_address
 from quorate.node.membership.messages import CandidacyReply
+from quorate.node.membership.metadata import of_value, without_secrets
 
 
 async def checked(reply: CandidacyReply, remote: str) -> CandidacyReply:

@@ -50,9 +50,9 @@ from quorate.base.limits import (
     PEER_PING_INTERVAL_MS,
     PEER_SILENCE_TIMEOUT_MS,
 )
+from quorate.base.members import Member
 from quorate.base.ports import Cancellable, Clock, PeerHandler, Scheduler
 from quorate.dynamo.quorum.messages import Read, ReadReply, Write, WriteReply
-from quorate.dynamo.ring.ring import Member
 from quorate.net.address import join_address
 from quorate.net.age import FrameAge
 from quorate.net.codec import (

@@ -29,8 +29,8 @@ from quorate.base.limits import (
     RECONNECT_DELAY_MAX_MS,
     RECONNECT_DELAY_MIN_MS,
 )
+from quorate.base.members import Member
 from quorate.base.ports import Cancellable, Rng, Scheduler
-from quorate.dynamo.ring.ring import Member
 from quorate.net.address import split_address
 
 _DOUBLINGS_MAX = (RECONNECT_DELAY_MAX_MS // RECONNECT_DELAY_MIN_MS).bit_length()

@@ -13,9 +13,8 @@ from __future__ import annotations
 from collections.abc import Container, Sequence
 
 from quorate.base.limits import MEMBERS_MAX
+from quorate.base.members import Departed, Member
 from quorate.base.ranges import NUMBER_MAX
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import Departed
 
 
 class Roster:

@@ -50,9 +50,8 @@ from quorate.base.limits import (
     PEER_PING_INTERVAL_MS,
     PEER_SILENCE_TIMEOUT_MS,
 )
+from quorate.base.members import Departed, Member
 from quorate.base.ports import Cancellable, Clock, PeerHandler, Rng, Scheduler
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import Departed
 from quorate.net.address import split_address
 from quorate.net.codec import Codec
 from quorate.net.handshake import (

@@ -16,11 +16,11 @@ import msgspec
 
 from quorate.base.keyspace import DEFAULT_BUCKET
 from quorate.base.limits import SLOTS
-from quorate.dynamo.ring.metadata import read_ring
+from quorate.base.members import Departed, Member
 from quorate.dynamo.ring.preference import PreferenceLists
-from quorate.dynamo.ring.regions import in_region, region_of
-from quorate.dynamo.ring.ring import Member, Ring
-from quorate.dynamo.ring.transition import Departed
+from quorate.dynamo.ring.ring import Ring
+from quorate.node.membership.metadata import read_ring
+from quorate.node.membership.regions import in_region, region_of
 from quorate.node.store import Store
 
 _NODE_ID_DIGITS = 40

@@ -14,6 +14,7 @@ import click
 import msgspec
 
 from quorate.base.errors import CallerError
+from quorate.base.members import Member
 from quorate.cli.common.confirmation import (
     check_answerable,
     even_if_running_option,
@@ -24,7 +25,6 @@ from quorate.cli.common.options import node_options
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.exit_codes import ERROR
 from quorate.cli.membership.transfers import print_transfers
-from quorate.dynamo.ring.ring import Member
 from quorate.node.membership.workers import called
 from quorate.node.store import NO_REMEDY, Remedy
 

@@ -20,11 +20,11 @@ from pathlib import Path
 import msgspec
 
 from quorate.base.errors import StartupError
+from quorate.base.members import Member
 from quorate.base.plain_text import shell_word
 from quorate.cli.common.program_name import program_name
 from quorate.cli.nodes.supervisor import NodeSpec
 from quorate.dynamo.ring.buckets import Conflicts
-from quorate.dynamo.ring.ring import Member
 from quorate.net.address import join_address, split_address
 from quorate.node.membership.workers import by_host, worker_name
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, read_cluster_file, write_cluster_file

@@ -14,7 +14,7 @@ import click
 
 from quorate.base.errors import CallerError
 from quorate.base.plain_text import printable
-from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.restore.backups import ID_FORMAT
 from quorate.node.restore.merged_backups import Source
 from quorate.node.transactions.partial_transactions import some_listed

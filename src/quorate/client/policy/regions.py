@@ -22,7 +22,8 @@ from quorate.base.limits import NODE_SILENT_AFTER_MS, PROBE_TIMEOUT_MS, TLS_PATI
 from quorate.client.wire.protocol import Command, Safety
 from quorate.client.wire.ring_reply import Placement
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.dynamo.ring.regions import TOGETHER, bits_of
+from quorate.dynamo.ring.schemes import TOGETHER
+from quorate.node.membership.regions import bits_of
 
 
 class Measured(Protocol):

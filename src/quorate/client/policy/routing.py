@@ -39,9 +39,9 @@ from quorate.client.policy.regions import Regions, Schemes, replicas_and_regions
 from quorate.client.wire.protocol import NO_SLOT, SUSPECTS_NODE, AttemptFailure, Command, FailureKind, Safety
 from quorate.client.wire.ring_reply import Placement
 from quorate.dynamo.ring.buckets import default_properties
-from quorate.dynamo.ring.regions import RegionalLists, nodes_of_largest, regions_of
 from quorate.dynamo.ring.ring import Ring
 from quorate.net.address import split_address
+from quorate.node.membership.regions import RegionalLists, nodes_of_largest, regions_of
 
 _BALANCE: Final = 8
 FAR_MS: Final = 100

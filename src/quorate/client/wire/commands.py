@@ -31,10 +31,10 @@ from quorate.client.wire.credentials import login_arguments
 from quorate.client.wire.protocol import Command, Safety, encode, option
 from quorate.client.wire.ring_reply import Placement, RingReply
 from quorate.dynamo.ring.buckets import FOLLOW, TTL_S_MAX
-from quorate.dynamo.ring.metadata import read_ring
-from quorate.dynamo.ring.regions import owners_by_region
 from quorate.dynamo.ring.ring import Ring
 from quorate.net.address import split_address
+from quorate.node.membership.metadata import read_ring
+from quorate.node.membership.regions import owners_by_region
 
 Key = str | bytes
 Context = str | bytes

@@ -21,8 +21,8 @@ from quorate.base.errors import PeerError
 from quorate.compat.levels import FORMAT_1_LEVEL
 from quorate.compat.rings import migrated_ring
 from quorate.dynamo.ring.buckets import majority
-from quorate.dynamo.ring.metadata import of_value
 from quorate.dynamo.ring.ring import Ring
+from quorate.node.membership.metadata import of_value
 from quorate.node.membership.paxos.ledger import LedgerState
 from quorate.node.membership.paxos.protocol import RingValue
 

@@ -21,9 +21,10 @@ from quorate.compat.format_1.records import converted_hint, converted_key, conve
 from quorate.compat.format_1.ring import converted_ledger, is_format_1, with_rings
 from quorate.compat.rings import migrated_ledger
 from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
-from quorate.dynamo.ring.joint import JointPlacements, scheme_of
-from quorate.dynamo.ring.metadata import ClusterMetadata, of_value
+from quorate.dynamo.ring.schemes import scheme_of
 from quorate.dynamo.versions.record import decode_record, encode_record
+from quorate.node.membership.joint import JointPlacements
+from quorate.node.membership.metadata import ClusterMetadata, of_value
 from quorate.node.membership.paxos.ledger import LedgerState
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.tombstones.stamps import make_stamp

@@ -12,6 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.errors import StorageError
+from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.base.ranges import CLOCKS_APART_MAX_MS
@@ -26,7 +27,6 @@ from quorate.dynamo.gossip.gossip import (
 )
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.local_ring import LocalRing
-from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.view import ClusterView
 from quorate.node.peers.clocks import Clocks
 from quorate.node.transactions.emptied_note import EmptiedNote

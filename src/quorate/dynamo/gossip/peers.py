@@ -9,7 +9,6 @@ from quorate.base.failure import Failure, FailureKind
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.failure_detector import FailureDetector
-from quorate.dynamo.gossip.lost_contacts import LostContacts
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.dynamo.gossip.silence_check import check_silence
 from quorate.dynamo.ring.view import ClusterView
@@ -18,6 +17,7 @@ from quorate.net.dispatch import Dispatch
 from quorate.net.messages import PeerMessage
 from quorate.net.requests import RequestTable
 from quorate.node.peers.clocks import Clocks
+from quorate.node.peers.lost_contacts import LostContacts
 from quorate.node.reports.staleness.one_way_latencies import OneWayLatencies
 from quorate.node.versions.write_rules import EXPIRED_KEPT_MS
 

@@ -10,7 +10,7 @@ In a cluster that was made just now, everybody is empty, and says so when asked:
 
 A partition is filled when every write that was acknowledged with the bucket's W must be in it again. That takes
 comparisons with N − W + 1 of the others, or with all of them if there are fewer
-(`node.membership.plans.advance.sources_awaited`), and it is compared with every other that can be reached. With the
+(`dynamo.ring.schemes.sources_awaited`), and it is compared with every other that can be reached. With the
 defaults that is both others. So if one of them is dead, filling waits until the operator declares that it has stopped
 for good, by `replace` or `leave` with `--stopped`; `waits_for` names it.
 
@@ -46,8 +46,8 @@ from quorate.base.errors import StorageError
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, Witness
 from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.ring.schemes import sources_awaited
 from quorate.dynamo.ring.view import ClusterView
-from quorate.node.membership.plans.advance import sources_awaited
 from quorate.node.peers.messages import StoreState
 from quorate.node.storage import NodeStorage
 from quorate.storage.documents import opened, sealed
@@ -219,7 +219,7 @@ class Bootstrap:
         compared = self.partitions.get(partition)
         if compared is None:
             return
-        # Only who is read: a newcomer that is filled itself has nothing to tell (`dynamo.ring.joint`).
+        # Only who is read: a newcomer that is filled itself has nothing to tell (`node.membership.joint`).
         placement = self._view.placements_of(n)[partition]
         if peer in placement.others or peer in placement.copies or not self._view.is_near(peer):
             compared[(peer, n)] = whole

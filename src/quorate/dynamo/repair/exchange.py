@@ -42,6 +42,7 @@ from quorate.base.limits import (
 )
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.gossip.answers import answer
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Write, WriteReply
@@ -62,7 +63,7 @@ from quorate.dynamo.repair.reconcile import Entry, bounds_of_bucket
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import PeerMessage, Status
-from quorate.net.waits import Wait, admission, answer, pause, run, together
+from quorate.net.waits import Wait, admission, pause, run, together
 from quorate.node.pages.layout import may_be_paged
 from quorate.node.storage import NodeStorage
 

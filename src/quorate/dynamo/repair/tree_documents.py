@@ -21,7 +21,7 @@ import xxhash
 
 from quorate.base.ports import Engine, Space, WriteOperation
 from quorate.dynamo.repair.merkle import Forest
-from quorate.dynamo.ring.joint import Scheme
+from quorate.dynamo.ring.schemes import Scheme
 
 PREFIX: Final = b"tree:"
 _PREFIX_END: Final = b"tree;"

@@ -36,7 +36,7 @@ from quorate.base.ports import Clock, Engine, Scheduler, Space
 from quorate.dynamo.repair.merkle import Forest, HashTree, Update, leaves_per_partition
 from quorate.dynamo.repair.tree_documents import Shape, load_trees, remove_trees, save_trees
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.dynamo.ring.joint import Scheme
+from quorate.dynamo.ring.schemes import Scheme
 from quorate.dynamo.ring.view import ClusterView
 from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.envelope import unpack

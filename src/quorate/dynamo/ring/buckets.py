@@ -1,6 +1,6 @@
 """Bucket properties: consistency as something a bucket declares, not a puzzle for every call.
 
-Properties are cluster metadata: decided together with the ring, and versioned with it (`dynamo.ring.metadata`). A
+Properties are cluster metadata: decided together with the ring, and versioned with it (`node.membership.metadata`). A
 request of a client carries none, so no two clients can disagree about a bucket; requests between replicas carry the two
 bits that a replica needs (`durability`, `conflicts`).
 

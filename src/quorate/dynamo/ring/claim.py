@@ -21,40 +21,11 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from quorate.base.errors import CallerError
+from quorate.base.members import Member
 from quorate.dynamo.ring.layout import UNOWNED, Layout
-from quorate.dynamo.ring.placement import check_members, check_partitions, check_replicas
-from quorate.dynamo.ring.regions import check_regions, members_by_region, owners_by_region
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import Side
+from quorate.dynamo.ring.validation import check_members, check_partitions, check_replicas
 
 EXTRA_MOVES_PER_CENT = 5
-
-
-def claim_regions(previous: Side | None, members: Sequence[Member], partitions: int, n: int) -> Side:
-    """The side on which these `members` own the `partitions`, each region by itself; as `claim`."""
-    check_members(members)
-    check_regions(members)
-    found = members_by_region(members)
-    owned = {} if previous is None else _renamed(previous, found)
-    owners = {
-        region: claim(owned.get(region), found[region], partitions, n)
-        for region in [*(region for region in owned if region in found), *(one for one in found if one not in owned)]
-    }
-    first = next(iter(owners))
-    return Side(list(members), owners.pop(first), owners)
-
-
-def _renamed(previous: Side, members: Mapping[str, Sequence[Member]]) -> dict[str, list[int]]:
-    """The owners before, by region. One that has another name now, and members that it had before, keeps its owners."""
-    owned = owners_by_region(previous)
-    region_before = {member.number: member.region for member in previous.members}
-    names: dict[str, str] = {}
-    for region, found in members.items():
-        before = list(dict.fromkeys(region_before.get(member.number) for member in found))
-        former = before[0] if len(before) == 1 else None
-        if region not in owned and former is not None and former not in members:
-            names[former] = region
-    return {names.get(region, region): owners for region, owners in owned.items()}
 
 
 def claim(previous: Sequence[int] | None, members: Sequence[Member], partitions: int, n: int) -> list[int]:

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from quorate.dynamo.ring.ring import Member
+from quorate.base.members import Member
 
 HOST_CROWDING = 100
 ZONE_CROWDING = 1

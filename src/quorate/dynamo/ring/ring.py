@@ -12,37 +12,13 @@ import msgspec
 from msgspec import Meta
 
 from quorate.base.limits import MEMBERS_MAX, REGIONS_MAX, SLOTS
+from quorate.base.members import Member
 from quorate.base.ranges import Count, Number, Text
 
 Owners = Annotated[list[Number], Meta(min_length=1, max_length=SLOTS)]
 """By partition."""
 FurtherOwners = Annotated[dict[Text, Owners], Meta(max_length=REGIONS_MAX)]
 """By region."""
-
-
-class Member(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A member of the cluster. Its identity is `id`; names, labels and addresses may change."""
-
-    number: Number
-    """Small integer, from 1, never used twice in the life of the cluster: it names the member on the wire."""
-    id: Text
-    """UUID, 32 hexadecimal digits."""
-    name: Text
-    host: Text
-    """Replicas of a key never share a host while enough hosts exist."""
-    zone: Text
-    weight: Count
-    peer_address: Text
-    """host:port"""
-    client_address: Text
-    http_address: Text
-    region: Text = ""
-    """Name of its data centre, if the cluster has several that are far apart (`regions.py`)."""
-
-
-def shown_region(region: str) -> str:
-    """How sentences call it."""
-    return region or "the region without a name"
 
 
 Members = Annotated[list[Member], Meta(min_length=1, max_length=2 * MEMBERS_MAX)]

@@ -2,8 +2,8 @@
 
 The view is made anew when a newer ring has been adopted (`ring.keeper`), and only looked up on the hot path.
 
-While a plan is under way a partition may have two sides (`dynamo.ring.joint`): those that are read coordinate, and all
-homes of both sides keep what is written. In a steady ring the two are the same. A bucket whose n, r or w the plan
+While a plan is under way a partition may have two sides (`node.membership.joint`): those that are read coordinate, and
+all homes of both sides keep what is written. In a steady ring the two are the same. A bucket whose n, r or w the plan
 changes goes by those of the side that is read, and its writes by those of both.
 """
 
@@ -15,12 +15,12 @@ from typing import Any
 from quorate.base.keyspace import ALL_BUCKETS, bucket_name, split_storage_key
 from quorate.dynamo.quorum.messages import FLAG_FSYNC, FLAG_LAST_WRITE_WINS, FLAG_REGISTER
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, majority
-from quorate.dynamo.ring.joint import JointPlacement, JointPlacements, Scheme, changes_nothing
-from quorate.dynamo.ring.metadata import ClusterMetadata, read_ring
-from quorate.dynamo.ring.regions import TOGETHER, region_of, regions_of
+from quorate.dynamo.ring.schemes import TOGETHER, Quorum, Scheme, changes_nothing
 from quorate.dynamo.ring.transition import Side, StagedRing, side_of
-from quorate.node.membership.plans.advance import Quorum
+from quorate.node.membership.joint import JointPlacement, JointPlacements
+from quorate.node.membership.metadata import ClusterMetadata, read_ring
 from quorate.node.membership.plans.succession import converted_bucket
+from quorate.node.membership.regions import region_of, regions_of
 from quorate.node.users.users import covers
 
 

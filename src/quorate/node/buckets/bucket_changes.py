@@ -27,21 +27,21 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.store import HintStore
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
-from quorate.dynamo.ring.metadata import ClusterMetadata
-from quorate.dynamo.ring.regions import nodes_of_largest, regions_of
+from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.view import ClusterView
-from quorate.net.waits import Wait, answers, pause, run
+from quorate.net.waits import Wait, pause, run
 from quorate.node.buckets.bucket_epochs import UNUSED
 from quorate.node.buckets.bucket_survey import Survey, survey
 from quorate.node.buckets.table_names import is_for_tables
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import StandingAsk
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
-from quorate.node.membership.plans.advance import Quorum
 from quorate.node.membership.plans.obstacles import no_majority, removal_of
 from quorate.node.membership.plans.succession import (
     check_beside_conversion,
@@ -51,6 +51,7 @@ from quorate.node.membership.plans.succession import (
     with_buckets,
     with_changes,
 )
+from quorate.node.membership.regions import nodes_of_largest, regions_of
 from quorate.node.store import Admin
 from quorate.node.transactions.partial_transactions import moves_any
 from quorate.node.transactions.trace_survey import TraceSurvey

@@ -12,13 +12,14 @@ from msgspec.structs import replace
 from quorate.base.errors import StorageError
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.store import HintStore
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.messages import Status
-from quorate.net.waits import answers, pause, together
+from quorate.net.waits import pause, together
 from quorate.node.listing.messages import SCAN_PARTITIONS_MAX, Scan, ScannedPartition, ScanPosition
 from quorate.node.reports.messages import StatusRequest
 

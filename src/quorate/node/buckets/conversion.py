@@ -26,6 +26,7 @@ from quorate.base.limits import (
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.gossip.answers import answer, answers
 from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
@@ -36,7 +37,7 @@ from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import Status
-from quorate.net.waits import Wait, admission, answer, answers, pause, run, together
+from quorate.net.waits import Wait, admission, pause, run, together
 from quorate.node.buckets.conversion_rules import revives_elements, settled
 from quorate.node.buckets.revived_elements import without_revived
 from quorate.node.consensus.registers import pending_in

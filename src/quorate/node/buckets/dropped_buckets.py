@@ -20,7 +20,8 @@ from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.keyspace import prefix_end
 from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
 from quorate.base.ports import Space
-from quorate.net.waits import admission, answers, pause, run, survive
+from quorate.dynamo.gossip.answers import answers
+from quorate.net.waits import admission, pause, run, survive
 from quorate.node.buckets.bucket_ranges import first_bucket
 from quorate.node.buckets.late_writes import LateWrites
 from quorate.node.buckets.messages import DroppedAsk, DroppedReply

@@ -18,18 +18,19 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
 from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.buckets import DEFAULTS, is_read_only, majority
-from quorate.dynamo.ring.metadata import ClusterMetadata
-from quorate.dynamo.ring.ring import shown_region
 from quorate.dynamo.ring.view import BucketView, ClusterView
-from quorate.net.waits import Wait, answers, pause, run
+from quorate.net.waits import Wait, pause, run
 from quorate.node.buckets.bucket_epochs import BucketEpochs
 from quorate.node.buckets.late_write_rules import REPLY_DELAY_MS, could_acknowledge
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import StandingAsk
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority
+from quorate.node.membership.regions import shown_region
 from quorate.node.reports.messages import StatusRequest
 from quorate.node.restore.write_holds import WriteHolds
 from quorate.node.storage import NodeStorage

@@ -28,9 +28,10 @@ from quorate.base.keyspace import (
 )
 from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
 from quorate.base.ports import Space
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.hints.hint import record_of, split_hint_key, unpack_hint
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.net.waits import admission, answers, pause, run, survive
+from quorate.net.waits import admission, pause, run, survive
 from quorate.node.buckets.bucket_epochs import ENTRIES_MAX, BucketEpochs
 from quorate.node.buckets.bucket_ranges import first_bucket
 from quorate.node.buckets.late_write_rules import Span, joined, written_in

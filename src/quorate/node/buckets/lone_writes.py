@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from quorate.base.errors import Overloaded
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS
+from quorate.dynamo.gossip.answers import answer
 from quorate.dynamo.quorum.requests import PutRequest
-from quorate.net.waits import answer
 from quorate.node.buckets.late_write_rules import CONTACT_MS
 from quorate.node.buckets.messages import ContactAsk, ContactReply
 from quorate.node.context import NodeContext

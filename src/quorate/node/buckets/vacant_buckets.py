@@ -23,14 +23,15 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.keyspace import bucket_name, bucket_prefixes, prefix_end, split_storage_key
 from quorate.base.ports import Space
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.ring.buckets import BucketSettings
-from quorate.dynamo.ring.metadata import ClusterMetadata
-from quorate.net.waits import Wait, answers, pause, run, survive, together
+from quorate.net.waits import Wait, pause, run, survive, together
 from quorate.node.buckets.bucket_changes import known_everywhere
 from quorate.node.buckets.bucket_epochs import FREED_TOGETHER_MAX, BucketEpochs
 from quorate.node.buckets.messages import VacantAsk, VacantReply
 from quorate.node.buckets.table_names import BUCKET_PREFIX
 from quorate.node.context import NodeContext
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
 
 LOOK_INTERVAL_MS: Final = 1_000

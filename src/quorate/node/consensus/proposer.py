@@ -26,7 +26,7 @@ from quorate.base.limits import RECORD_BYTES_MAX
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.quorum.requests import Delivery, PutRequest
-from quorate.dynamo.ring.joint import is_copied
+from quorate.dynamo.ring.schemes import is_copied
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Actor, Dot, Record
 from quorate.dynamo.versions.version_vectors import covers

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.quorum.replica import Replica
-from quorate.dynamo.ring.metadata import ClusterMetadata
-from quorate.net.waits import answers, run
+from quorate.net.waits import run
 from quorate.node.buckets.bucket_changes import known_everywhere
 from quorate.node.context import NodeContext
 from quorate.node.indexes.backfill import Backfill
@@ -23,6 +23,7 @@ from quorate.node.indexes.lookup import Lookup
 from quorate.node.indexes.messages import IndexProgressAsk, IndexProgressReply
 from quorate.node.indexes.queries import EntriesPage, EntriesRequest, IndexDocument, IndexesDocument
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority
 

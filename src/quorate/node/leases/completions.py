@@ -6,10 +6,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from quorate.dynamo.gossip.answers import answers_until
 from quorate.dynamo.gossip.gather import Answers
 from quorate.dynamo.ring.buckets import majority
 from quorate.net.messages import PeerMessage, Status
-from quorate.net.waits import Wait, answers_until
+from quorate.net.waits import Wait
 from quorate.node.context import NodeContext
 from quorate.node.leases.messages import CompletionsAsk, CompletionsReply, CompletionsWrite
 from quorate.node.leases.quorum_lease import are_majorities

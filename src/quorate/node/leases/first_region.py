@@ -20,15 +20,14 @@ from typing import TYPE_CHECKING, Final
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX
+from quorate.dynamo.gossip.answers import answer
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.messages import FLAG_MAJORITY
 from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
 from quorate.dynamo.ring.buckets import majority
-from quorate.dynamo.ring.joint import JointPlacement
-from quorate.dynamo.ring.ring import shown_region
 from quorate.dynamo.ring.view import Placement
 from quorate.net.messages import Status
-from quorate.net.waits import Wait, answer, pause, run
+from quorate.net.waits import Wait, pause, run
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.leases.lease_table import HOLD_MS, TAKE, may_drain
 from quorate.node.leases.quorum_lease import (
@@ -40,6 +39,8 @@ from quorate.node.leases.quorum_lease import (
     turn_sides,
 )
 from quorate.node.leases.takes import CompletionRecord
+from quorate.node.membership.joint import JointPlacement
+from quorate.node.membership.regions import shown_region
 from quorate.node.regions.messages import FarWrite
 from quorate.storage.commit_queue import no_waiter
 

@@ -21,15 +21,15 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBER_WEIGHT_MAX, WORKERS_MAX
+from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.plain_text import shell_word
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.ring.metadata import without_secrets
-from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.address import split_address
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import Candidacy, CandidacyReply
+from quorate.node.membership.metadata import without_secrets
 from quorate.node.membership.plans.obstacles import removal_of
 from quorate.node.membership.reachable_members import Present, find_reachable
 from quorate.node.membership.secrets import id_of_key

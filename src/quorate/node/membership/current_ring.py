@@ -34,9 +34,9 @@ from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, Witness
 from quorate.compat.rings import migrated_ledger, must_fill_again
 from quorate.dynamo.ring.local_ring import LocalRing, Versioned
-from quorate.dynamo.ring.metadata import leaves_out, of_value, without_newer_secrets
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.messages import PeerMessage
+from quorate.node.membership.metadata import leaves_out, of_value, without_newer_secrets
 from quorate.node.membership.paxos.chain import RingChain, Verdict
 from quorate.node.membership.paxos.ledger import Held, LedgerState, Memory, forgotten
 from quorate.node.membership.paxos.protocol import Announcement, RingAsk, RingValue

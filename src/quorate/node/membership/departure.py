@@ -7,7 +7,7 @@ to do. Hints it keeps for as long as nobody takes them. If it took part in the p
 with its successors anyway, so if one of these stays away it ends after `STALLED_MS` without progress. If it was removed
 without its doing, and finds out when it comes back, or left with its whole region, it may hold what nobody else has,
 and waits until all of it is taken. Its peers let it connect until it ends
-(`dynamo.ring.transition.Departed.owes_since_ms`). It does not wait for what it withholds
+(`base.members.Departed.owes_since_ms`). It does not wait for what it withholds
 (`node.transactions.withheld`).
 """
 

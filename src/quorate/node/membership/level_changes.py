@@ -15,14 +15,15 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
+from quorate.base.members import Member
 from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.ring.metadata import ClusterMetadata
-from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.view import ClusterView
-from quorate.net.waits import answers, run
+from quorate.net.waits import run
 from quorate.node.buckets.bucket_changes import known_everywhere
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.reports.messages import StatusRequest
 from quorate.node.store import Admin

@@ -27,12 +27,13 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.ring.view import ClusterView
-from quorate.net.waits import answers, run
+from quorate.net.waits import run
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import StandingAsk
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority
 from quorate.node.membership.secrets import KEY_BYTES, ClusterSecret

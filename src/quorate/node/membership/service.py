@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorate.base.errors import PeerError
+from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip import gossip as gossiped
@@ -19,8 +20,6 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.repair.bootstrap import Bootstrap
-from quorate.dynamo.ring.metadata import of_value
-from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.view import ClusterView
 from quorate.node.buckets.bucket_changes import BucketChanges
 from quorate.node.buckets.conversion import Conversion
@@ -30,6 +29,7 @@ from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.departure import Departure
 from quorate.node.membership.level_changes import LevelChanges
 from quorate.node.membership.messages import ReachableAsk, ReachableReply, StandingAsk, StandingReply
+from quorate.node.membership.metadata import of_value
 from quorate.node.membership.paxos import protocol as consensus
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.paxos.forks import RingForks

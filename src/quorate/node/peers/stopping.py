@@ -10,11 +10,12 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.ring.view import ClusterView
-from quorate.net.waits import answers, pause, run
+from quorate.net.waits import pause, run
 from quorate.node.peers.introductions import Introductions
 from quorate.node.peers.messages import Stopping
 

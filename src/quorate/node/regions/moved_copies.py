@@ -20,15 +20,16 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.base.limits import BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS
+from quorate.dynamo.gossip.answers import answers_until
 from quorate.dynamo.gossip.gather import Answers
 from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.ring.buckets import majority
-from quorate.dynamo.ring.ring import shown_region
 from quorate.dynamo.ring.view import Placement
 from quorate.net.messages import Status
-from quorate.net.waits import Wait, answers_until, pause, run, together
+from quorate.net.waits import Wait, pause, run, together
 from quorate.node.context import NodeContext
 from quorate.node.leases.quorum_lease import are_majorities
+from quorate.node.membership.regions import shown_region
 
 _KNOWING: Final = (Status.OK, Status.ABSENT)
 

@@ -8,8 +8,9 @@ from typing import Final, TypeVar
 import msgspec
 
 from quorate.base.keyspace import bucket_name
+from quorate.dynamo.gossip.answers import answers
 from quorate.net.messages import Status
-from quorate.net.waits import Wait, answers, run, together
+from quorate.net.waits import Wait, run, together
 from quorate.node.context import NodeContext
 from quorate.node.reports.activity import (
     TOP_MAX,

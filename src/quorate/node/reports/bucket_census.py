@@ -25,10 +25,11 @@ from quorate.base.keyspace import bucket_name, prefix_end
 from quorate.base.limits import MIB, SCAN_CHUNK_BYTES
 from quorate.base.ports import Space
 from quorate.base.ranges import STORED_BUCKET_BYTES_MAX
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
-from quorate.net.waits import Wait, answers, pause, run, together
+from quorate.net.waits import Wait, pause, run, together
 from quorate.node.buckets.bucket_ranges import bucket_prefix, first_bucket
 from quorate.node.context import NodeContext
 from quorate.node.expiry.key_epochs import key_epoch_of

@@ -11,8 +11,8 @@ from typing import Any, Literal
 
 import msgspec
 
+from quorate.base.members import Member
 from quorate.compat.levels import FIRST_LEVEL
-from quorate.dynamo.ring.ring import Member
 from quorate.node.membership.plans.losses import Loss
 from quorate.node.membership.plans.risks import Risk
 

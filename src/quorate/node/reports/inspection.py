@@ -17,7 +17,6 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.repair.bootstrap import Bootstrap
-from quorate.dynamo.ring.regions import tokens_by_member
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Record, decode_record
@@ -28,6 +27,7 @@ from quorate.node.expiry.key_epochs import key_epoch_of
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.plans.obstacles import removal_of
 from quorate.node.membership.plans.risks import Risk, risks
+from quorate.node.membership.regions import tokens_by_member
 from quorate.node.pages.layout import are_paged, paged_in
 from quorate.node.reports.messages import StatusReply, StatusRequest
 from quorate.node.reports.region_lag import RegionLag, regions_document

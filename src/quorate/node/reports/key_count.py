@@ -20,11 +20,12 @@ from quorate.base.errors import StorageError
 from quorate.base.keyspace import bucket_name, is_storage_key, prefix_end, storage_key
 from quorate.base.limits import SCAN_CHUNK_BYTES
 from quorate.base.ports import Space
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
-from quorate.net.waits import Wait, answers, pause, run, together
+from quorate.net.waits import Wait, pause, run, together
 from quorate.node.buckets.bucket_ranges import first_bucket
 from quorate.node.context import NodeContext
 from quorate.node.expiry.key_epochs import lives

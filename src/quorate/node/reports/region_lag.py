@@ -10,12 +10,12 @@ from __future__ import annotations
 
 from typing import Any
 
+from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.store import HintStore
-from quorate.dynamo.ring.regions import members_by_region
-from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.view import ClusterView
+from quorate.node.membership.regions import members_by_region
 from quorate.node.regions.replication import CrossRegionReplication
 
 Document = dict[str, Any]

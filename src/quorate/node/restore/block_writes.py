@@ -19,6 +19,7 @@ from quorate.base.limits import BLOCK_RECORDS_MAX, BLOCKS_WAITING_MAX
 from quorate.base.node_ports import Ports
 from quorate.base.ranges import Body, StorageKey
 from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.gossip.answers import answer
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.repair.blocks import Block, BlockMerge
@@ -26,7 +27,7 @@ from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.repair.messages import BlockReply, WriteBlock
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.messages import Status
-from quorate.net.waits import Wait, answer, run, together
+from quorate.net.waits import Wait, run, together
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.storage import NodeStorage
 

@@ -26,10 +26,10 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.dynamo.ring.joint import JointPlacements
-from quorate.dynamo.ring.metadata import ClusterMetadata
-from quorate.dynamo.ring.regions import members_by_region, region_of, regions_of
-from quorate.node.membership.plans.advance import Quorum
+from quorate.dynamo.ring.schemes import Quorum
+from quorate.node.membership.joint import JointPlacements
+from quorate.node.membership.metadata import ClusterMetadata
+from quorate.node.membership.regions import members_by_region, region_of, regions_of
 
 
 def uncovered_partitions(

@@ -37,6 +37,7 @@ from quorate.base.limits import (
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Read, Write
@@ -46,7 +47,7 @@ from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
 from quorate.dynamo.versions.actor import BIRTH_RANDOM_BITS, first_epoch
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import Status
-from quorate.net.waits import Wait, admission, answers, pause, run, together
+from quorate.net.waits import Wait, admission, pause, run, together
 from quorate.node.buckets.bucket_epochs import NOT_STAGED
 from quorate.node.buckets.bucket_ranges import first_bucket
 from quorate.node.buckets.conversion_rules import revives_elements, settled

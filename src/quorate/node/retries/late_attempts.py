@@ -16,13 +16,14 @@ from quorate.base.errors import StorageError
 from quorate.base.limits import ENDINGS_ANSWERS_MAX, ENDINGS_ASKED_MAX, ENDINGS_CHUNK_ROWS, ENDINGS_WAIT_MS
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Dot, Record, VersionVector, encode_record
 from quorate.net.messages import Status
-from quorate.net.waits import admission, answers, pause, run, survive
+from quorate.net.waits import admission, pause, run, survive
 from quorate.node.regions.messages import BacklogAsk
 from quorate.node.retries.deduplication import attempts_in_doubt, covered
 from quorate.node.retries.deduplication_store import ENDINGS

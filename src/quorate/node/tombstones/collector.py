@@ -42,6 +42,7 @@ from quorate.base.limits import (
 )
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.gather import Answers
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
@@ -49,7 +50,7 @@ from quorate.dynamo.ring.view import BucketView, ClusterView
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.fair_share import FairShare
 from quorate.net.messages import PeerMessage, Status
-from quorate.net.waits import Wait, admission, answers, pause, run, survive
+from quorate.net.waits import Wait, admission, pause, run, survive
 from quorate.node.consensus.registers import pending_in
 from quorate.node.storage import NodeStorage
 from quorate.node.tombstones.messages import Collect, CollectAsk, CollectReply

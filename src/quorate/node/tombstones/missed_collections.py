@@ -46,6 +46,7 @@ from quorate.base.limits import COLLECT_TIMEOUT_MS, HOLDS_ENTRIES_MAX, SCAN_CHUN
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
 from quorate.dynamo.quorum.load import Load
@@ -55,7 +56,7 @@ from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import PeerMessage, Status
-from quorate.net.waits import admission, answers, pause, run, survive
+from quorate.net.waits import admission, pause, run, survive
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.consensus.registers import decode_register
 from quorate.node.crdt.messages import PartialWrite

@@ -47,6 +47,7 @@ from quorate.base.limits import (
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Read, Write
@@ -55,7 +56,7 @@ from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import PeerMessage, Status
-from quorate.net.waits import admission, answers, pause, run, survive
+from quorate.net.waits import admission, pause, run, survive
 from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.registers import decode_register, pending_in
 from quorate.node.storage import NodeStorage

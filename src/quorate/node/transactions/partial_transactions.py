@@ -23,9 +23,9 @@ from quorate.base.keyspace import bucket_name
 from quorate.base.plain_text import shell_word
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
-from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.ring.transition import side_of
 from quorate.node.buckets.bucket_epochs import BucketEpochs
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.plans.losses import Extent, extents, listed
 from quorate.node.store import Remedy
 from quorate.node.transactions.traces import ACROSS_BUCKETS, ANY, UNKNOWN_TRACES, Traces

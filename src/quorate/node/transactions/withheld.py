@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from quorate.base.keyspace import bucket_name, split_storage_key
 from quorate.base.node_ports import Ports
-from quorate.dynamo.ring.transition import LONG_AGO_MS, Stage
+from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.ring.view import ClusterView
+from quorate.node.membership.plans.stages import LONG_AGO_MS
 from quorate.node.transactions.partial_transactions import BUCKETS_NAMED_MAX
 from quorate.node.transactions.traced_buckets import TracedBuckets
 

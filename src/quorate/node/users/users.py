@@ -1,7 +1,7 @@
 """Users: who may read and write which buckets, and how their passwords are stored.
 
-Users are cluster metadata, decided together with the ring (`dynamo.ring.metadata`), so a change holds on all nodes. The
-user `default` is not among them: it has every right, and its password is in the configuration.
+Users are cluster metadata, decided together with the ring (`node.membership.metadata`), so a change holds on all nodes.
+The user `default` is not among them: it has every right, and its password is in the configuration.
 
 A right names a bucket, or with a final `*` all buckets whose names begin so. Who may write a bucket may also read it:
 most writes build on a read. An *admin* has every right.

@@ -26,7 +26,7 @@ from quorate.base.limits import MIB
 from quorate.base.ports import Space
 from quorate.compat.backups import may_lack_traces
 from quorate.compat.levels import FIRST_LEVEL
-from quorate.dynamo.ring.metadata import ClusterMetadata
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.restore.backups import ID_FORMAT
 from quorate.node.restore.coverage import straddles_conversion, uncovered_partitions
 from quorate.node.transactions.traces import UNKNOWN_TRACES, Traces

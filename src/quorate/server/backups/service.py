@@ -17,7 +17,7 @@ from quorate import __version__
 from quorate.adapters.runtime.system import LoopScheduler
 from quorate.base.errors import QuorateError
 from quorate.base.failure import Failure
-from quorate.dynamo.ring.regions import region_of
+from quorate.node.membership.regions import region_of
 from quorate.node.node import Node
 from quorate.node.reports.activity import LastBackup
 from quorate.node.store import Admin

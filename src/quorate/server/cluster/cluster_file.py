@@ -25,14 +25,15 @@ import msgspec
 from quorate.base.errors import CallerError, PeerError, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.base.limits import GRACE_DEFAULT_MS, PARTITIONS_DEFAULT
+from quorate.base.members import Member
 from quorate.compat.format_1.ring import converted_ring, founding_ring
 from quorate.compat.levels import FIRST_LEVEL
 from quorate.compat.rings import first_ring, migrated_ring
 from quorate.dynamo.ring.buckets import BucketSettings, BucketTable, Conflicts, copies_for
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.metadata import ClusterMetadata, of_value, to_value
-from quorate.dynamo.ring.ring import Member, Ring
+from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import staged
+from quorate.node.membership.create import create_ring
+from quorate.node.membership.metadata import ClusterMetadata, of_value, to_value
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.plans.succession import hosts_of
 from quorate.node.membership.secrets import ClusterSecret, newest

@@ -12,8 +12,8 @@ import shlex
 from collections.abc import Callable, Sequence
 
 from quorate.base.errors import StartupError
-from quorate.dynamo.ring.metadata import of_value
 from quorate.net.handshake import Credentials
+from quorate.node.membership.metadata import of_value
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.secrets import ClusterSecret
 from quorate.server.configuration import decode_secret

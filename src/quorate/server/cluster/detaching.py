@@ -22,8 +22,8 @@ from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.ports import Space
 from quorate.compat.rings import migrated_ring
 from quorate.compat.startup.upgrading import upgrade_directory
-from quorate.dynamo.ring.metadata import of_another_cluster
 from quorate.node.membership.current_ring import LEDGER_KEY
+from quorate.node.membership.metadata import of_another_cluster
 from quorate.node.membership.paxos.ledger import LedgerState, Memory
 from quorate.node.peers.known_incarnations import INCARNATIONS_KEY
 from quorate.server.cluster.cluster_file import ClusterFile, read_cluster_file, write_cluster_file

@@ -26,8 +26,8 @@ from typing import NamedTuple
 import msgspec
 
 from quorate.base.errors import StartupError
+from quorate.base.members import Member
 from quorate.base.plain_text import shell_word
-from quorate.dynamo.ring.ring import Member
 from quorate.net.address import PORT_MAX, join_address
 from quorate.server.cluster.cluster_file import (
     ClusterFile,

@@ -33,13 +33,13 @@ from quorate.adapters.transport.candidate_proof import public_key
 from quorate.adapters.transport.tls import PeerTls
 from quorate.base.errors import CallerError, PeerError, StartupError
 from quorate.base.limits import CANDIDACY_INTERVAL_MS, CANDIDACY_MEMBERS_MAX
+from quorate.base.members import Member
 from quorate.base.plain_text import shell_word
 from quorate.dynamo.ring.buckets import Conflicts
-from quorate.dynamo.ring.metadata import of_value
-from quorate.dynamo.ring.ring import Member
 from quorate.net.handshake import HandshakeRefused, RefusalCode
 from quorate.node.membership.candidates import as_member
 from quorate.node.membership.messages import Candidacy, CandidacyReply
+from quorate.node.membership.metadata import of_value
 from quorate.node.membership.paxos.protocol import RingValue, value_fault
 from quorate.node.membership.plans.lost import common_names
 from quorate.node.membership.secrets import KEY_BYTES, id_of_key

@@ -14,7 +14,7 @@ import logging
 from pathlib import Path
 
 from quorate.base.errors import StartupError
-from quorate.dynamo.ring.metadata import of_value
+from quorate.node.membership.metadata import of_value
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.server.cluster.cluster_file import ClusterFile, keep_secret, write_cluster_file
 from quorate.server.directory.data_directory import DataDirectory

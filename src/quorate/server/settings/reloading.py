@@ -18,7 +18,7 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from quorate.base.errors import CallerError, StartupError
-from quorate.dynamo.ring.ring import Member
+from quorate.base.members import Member
 from quorate.node.store import FIXED_REGION
 from quorate.server.configuration import NodeConfiguration, check_configuration
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.dynamo.ring.regions import regions_of
+from quorate.node.membership.regions import regions_of
 from quorate.storage.envelope import unpack
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.faults.links import LinkFaults

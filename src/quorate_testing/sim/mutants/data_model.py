@@ -11,7 +11,6 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.data.session import Session
 from quorate.dynamo.quorum import second_round
-from quorate.dynamo.ring import metadata, regions
 from quorate.node import router, store
 from quorate.node.buckets import bucket_changes, conversion
 from quorate.node.consensus import register_values
@@ -23,6 +22,7 @@ from quorate.node.expiry import kept_expiry, origins
 from quorate.node.expiry import operation as lifetime_operation
 from quorate.node.leases import in_doubt
 from quorate.node.listing.listing import Listing
+from quorate.node.membership import metadata, regions
 from quorate.node.membership.plans.succession import with_buckets
 from quorate.node.pages import mark_trees
 from quorate.node.pages.replica.store import PageStore

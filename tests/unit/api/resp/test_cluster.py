@@ -12,9 +12,9 @@ from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.api.resp.commands.refused import REASONS
 from quorate.base.keyspace import slot_of_name
 from quorate.base.limits import SLOTS
-from quorate.dynamo.ring.claim import claim_regions
 from quorate.dynamo.ring.preference import PreferenceLists
-from quorate.dynamo.ring.regions import in_region
+from quorate.node.membership.create import claim_regions
+from quorate.node.membership.regions import in_region
 from tests.unit.resp_session import Session
 
 

@@ -11,10 +11,11 @@ import pytest
 
 from quorate.api.resp.commands.native.member_changes import CHANGE_BYTES_MAX, NAME_BYTES_MAX
 from quorate.base.failure import Failure
+from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import BucketSettings, BucketTable
-from quorate.dynamo.ring.metadata import read_ring
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import Side, StagedRing, abort, begin, next_stage, staged
+from quorate.dynamo.ring.transition import Side, StagedRing, staged
+from quorate.node.membership.metadata import read_ring
+from quorate.node.membership.plans.stages import abort, begin, next_stage
 from quorate.node.store import MembershipChange
 from tests.unit.fake_store import members_of
 from tests.unit.resp_session import Session

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.transition import StagedRing, next_stage, staged
-from quorate.node.membership.plans.advance import Quorum
+from quorate.dynamo.ring.schemes import Quorum
+from quorate.dynamo.ring.transition import StagedRing, staged
+from quorate.node.membership.create import create_ring
+from quorate.node.membership.plans.stages import next_stage
 from tests.property.transition_model import member
 
 DEFAULT = Quorum(3, 2, 2)

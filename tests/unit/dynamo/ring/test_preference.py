@@ -7,11 +7,12 @@ import pytest
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import MEMBERS_MAX, SLOTS
+from quorate.base.members import Member
 from quorate.dynamo.ring.claim import claim
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.placement import check_ring
 from quorate.dynamo.ring.preference import PreferenceLists
-from quorate.dynamo.ring.ring import Member, Ring
+from quorate.dynamo.ring.ring import Ring
+from quorate.dynamo.ring.validation import check_ring
+from quorate.node.membership.create import create_ring
 
 
 def member(number: int, host: str = "", zone: str = "z", weight: int = 1) -> Member:

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.dynamo.ring.metadata import without_secrets
 from quorate.node.membership.candidates import CANDIDATES_MAX, SILENT_AFTER_MS
 from quorate.node.membership.messages import CandidacyReply
+from quorate.node.membership.metadata import without_secrets
 from quorate.node.store import MembershipChange
 from tests.unit.membership_cluster import MembershipCluster, ask, candidacy
 

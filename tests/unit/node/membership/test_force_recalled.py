@@ -12,9 +12,10 @@ import msgspec
 import pytest
 
 from quorate.base.ports import Space
-from quorate.dynamo.ring.transition import FORCED_VERSIONS, Stage
+from quorate.dynamo.ring.transition import Stage
 from quorate.node.membership.current_ring import LEDGER_KEY
 from quorate.node.membership.paxos.ledger import LedgerState, Memory
+from quorate.node.membership.plans.stages import FORCED_VERSIONS
 from quorate.node.store import Admin
 from quorate.storage.documents import sealed
 from tests.unit.membership_cluster import MembershipCluster

@@ -6,8 +6,8 @@ import pytest
 
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
-from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.net.messages import PeerMessage
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import Change, Decided
 from quorate.node.membership.paxos.protocol import Accept, Announcement, Assent, Prepare, Promise, Refusal
 from quorate.node.store import Admin, MembershipChange

@@ -11,11 +11,11 @@ from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.repair.messages import LeafKeysReply
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.dynamo.ring.regions import owners_by_region
 from quorate.dynamo.ring.transition import Stage
 from quorate.net.messages import PeerMessage
 from quorate.node.membership.plans.bootstrap import FIRST_AWAITED_MS
 from quorate.node.membership.plans.plan import plan_join, plan_leave, plan_rename, plan_replace, start
+from quorate.node.membership.regions import owners_by_region
 from quorate.node.membership.service import LINGER_MAX_MS
 from quorate.node.regions.messages import FarWrite
 from quorate.node.store import MembershipChange

@@ -8,7 +8,7 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.cli.inspection.problems import problems_of
-from quorate.dynamo.ring.metadata import of_value
+from quorate.node.membership.metadata import of_value
 from quorate.node.membership.paxos.protocol import Announcement, RingAsk
 from quorate.node.membership.secrets import ClusterSecret, id_of_key
 from quorate.node.store import Admin, MembershipChange, RotationStep

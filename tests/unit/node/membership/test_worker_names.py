@@ -6,11 +6,11 @@ import msgspec
 import pytest
 
 from quorate.base.errors import CallerError
-from quorate.dynamo.ring.create import create_ring
+from quorate.base.members import Member
 from quorate.dynamo.ring.preference import PreferenceLists
-from quorate.dynamo.ring.ring import Member
+from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import StagedRing, staged
-from quorate.node.membership.plans.advance import Quorum
+from quorate.node.membership.create import create_ring
 from quorate.node.membership.plans.plan import plan_join, plan_leave, plan_replace, plan_weight, start
 from quorate.node.membership.workers import by_host, called, split_worker_name, worker_name
 from tests.unit.dynamo.ring.staged_rings import through

@@ -11,8 +11,8 @@ from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.messages import WriteReply
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.dynamo.ring.joint import JointPlacements
 from quorate.net.messages import Status
+from quorate.node.membership.joint import JointPlacements
 from quorate.node.regions.messages import FarWrite
 from quorate.node.regions.replication import _PassedOn
 from tests.unit.bootstrap_cluster import fill_disks

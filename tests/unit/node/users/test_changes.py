@@ -6,7 +6,7 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.dynamo.ring.metadata import of_value, without_secrets
+from quorate.node.membership.metadata import of_value, without_secrets
 from quorate.node.store import Admin, MembershipChange
 from quorate.node.users.users import PasswordHash, UserChange
 from tests.unit.membership_cluster import MembershipCluster

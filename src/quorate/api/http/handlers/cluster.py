@@ -12,7 +12,7 @@ from quorate.api.http.bodies import read_document
 from quorate.api.http.call import Call, answer_of, ask, json_answer
 from quorate.api.http.parameters import Parameter
 from quorate.api.http.problems import Problem
-from quorate.dynamo.ring.metadata import read_ring
+from quorate.node.membership.metadata import read_ring
 from quorate.node.reports.activity import Activity
 from quorate.node.reports.documents import RingDocument, hints_document
 from quorate.node.reports.local_control import LocalAction, LocalNodes, LocalRefusal

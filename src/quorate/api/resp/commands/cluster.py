@@ -12,8 +12,8 @@ from quorate.api.resp.topology import View, node_id
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import slot_of_name
 from quorate.base.limits import SLOTS
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import Departed, StagedRing
+from quorate.base.members import Departed, Member
+from quorate.dynamo.ring.transition import StagedRing
 from quorate.net.address import split_address
 
 Tell = Callable[["RespConnection", View], Any]

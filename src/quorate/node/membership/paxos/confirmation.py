@@ -10,9 +10,10 @@ from typing import Final
 
 from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.view import ClusterView
-from quorate.net.waits import answers, pause
+from quorate.net.waits import pause
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import StandingAsk
 from quorate.node.membership.paxos.protocol import majority

@@ -26,10 +26,10 @@ from quorate.base.node_ports import Ports
 from quorate.base.plain_text import shell_word
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.ring.metadata import ClusterMetadata, Fate, fate_of, following, of_value
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import Wait
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.metadata import ClusterMetadata, Fate, fate_of, following, of_value
 from quorate.node.membership.paxos.ledger import Held
 from quorate.node.membership.paxos.proposer import ATTEMPT_TIMEOUT_MS, End, Outcome, Outgoing, Proposer, retry_delay_ms
 from quorate.node.membership.paxos.protocol import (

@@ -24,11 +24,11 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
 from quorate.dynamo.ring.buckets import DEFAULTS, NOTHING_SET, BucketTable
-from quorate.dynamo.ring.metadata import ClusterMetadata, of_value
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import Wait, pause, run
 from quorate.node.buckets.bucket_changes import BucketChanges
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.metadata import ClusterMetadata, of_value
 from quorate.node.membership.paxos.decisions import Change, RingDecisions
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.store import Admin

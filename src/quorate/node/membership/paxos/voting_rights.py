@@ -42,10 +42,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from quorate.dynamo.ring.transition import FORCED_VERSIONS
 from quorate.node.membership.paxos.ledger import LedgerState, Memory
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.paxos.recovery import RecoveryRound
+from quorate.node.membership.plans.stages import FORCED_VERSIONS
 
 
 def adopted(state: LedgerState, ring: RingValue) -> LedgerState:

@@ -96,45 +96,9 @@ import msgspec
 
 from quorate.base.limits import REPLICAS_MAX
 from quorate.dynamo.ring.buckets import majority
-from quorate.dynamo.ring.joint import Change, JointPlacements, Scheme, scheme_of
+from quorate.dynamo.ring.schemes import Quorum, sources_needed
 from quorate.dynamo.ring.transition import Stage
-
-
-class Quorum(msgspec.Struct, frozen=True):
-    """One combination of n, r and w that buckets, or requests, use."""
-
-    n: int
-    r: int
-    w: int
-    former: Quorum | None = None
-    """What it is on the side before, if the plan under way changes it."""
-    regions: int = 0
-    """Which regions keep these buckets (`regions.bits_of`)."""
-    copied: bool = False
-    """The other regions keep non-voting copies. Only for conflicts=none buckets."""
-
-    @property
-    def before(self) -> Quorum:
-        """As it is on the side before."""
-        return self.former or self
-
-    @property
-    def after(self) -> Quorum:
-        """As it is on the side after."""
-        return self if self.former is None else msgspec.structs.replace(self, former=None)
-
-    @property
-    def scheme(self) -> Scheme:
-        return scheme_of(self.before.n, self.n, self.before.regions, self.regions, self.before.copied and self.copied)
-
-    @property
-    def overlaps(self) -> bool:
-        """Is it promised that a read sees what was acknowledged before? If not, no reader needs to be barred."""
-        return self.r + self.w > self.n
-
-    def filled_min(self, after: int) -> int:
-        """How many of `after` replicas of the side after must hold everything, if the plan changes this quorum."""
-        return min(after, max(after - self.r + 1, self.w))
+from quorate.node.membership.joint import Change, JointPlacements
 
 
 class Waiting(msgspec.Struct, frozen=True):
@@ -239,30 +203,6 @@ def held_up_by(placements: JointPlacements, down: Collection[int], quorums: Sequ
     return sorted(needed)
 
 
-def sources_awaited(
-    replicas: Sequence[int],
-    compared: Collection[int],
-    lost: Collection[int],
-    down: Collection[int],
-    quorums: Iterable[Quorum],
-    stays: bool = False,
-) -> list[int]:
-    """The `replicas` with which a copy must still be compared until it counts as filled; empty: it does.
-
-    `compared` are those that it was compared with (for a plan: at `began` or a later version); `lost` are those that
-    have stopped for good, or whose own copies were lost; `down` is this node's own opinion of who cannot be asked now;
-    `quorums` are those with the placement's scheme. One that `stays` is a replica before as well: it has been compared
-    with itself, unless it is `lost`, and is asked for no more than the rule. The members come in the order of
-    preference, those that are down last. If only such are left, filling waits for some of them to come back.
-    """
-    living = [number for number in replicas if number not in lost]
-    left = [number for number in living if number not in compared]
-    in_reach = [number for number in left if number not in down]
-    if len(living) - len(left) >= max((sources_needed(replicas, living, quorum) for quorum in quorums), default=1):
-        return [] if stays else in_reach
-    return in_reach + [number for number in left if number in down]
-
-
 def _concerned(placements: JointPlacements, quorums: Sequence[Quorum]) -> Iterable[tuple[Change, int, list[Quorum]]]:
     """(replicas before and after, partitions with them, quorums for which the plan changes anything there)."""
     for scheme in dict.fromkeys(quorum.scheme for quorum in quorums):
@@ -330,8 +270,3 @@ def _lagging(
         needed = max(sources_needed(before, living, quorum) for quorum in quorums)
         return lagging, needed - (len(living) - len(lagging))
     return lagging, len(lagging) - _readers_max(quorums)
-
-
-def sources_needed(before: Sequence[int], living: Sequence[int], quorum: Quorum) -> int:
-    """How many of the living replicas are in every W of them: o − W + 1, as far as there are so many."""
-    return min(max(1, len(before) - quorum.before.w + 1), len(living))

@@ -31,11 +31,11 @@ from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.gossip.gossiper import NOTHING_FILLED
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.bootstrap import Bootstrap
-from quorate.dynamo.ring.joint import JointPlacement, Scheme
+from quorate.dynamo.ring.schemes import Scheme, sources_awaited
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.ring.view import ClusterView
 from quorate.node.membership.current_ring import FILLED_KEY, CurrentRing
-from quorate.node.membership.plans.advance import sources_awaited
+from quorate.node.membership.joint import JointPlacement
 from quorate.node.storage import NodeStorage
 from quorate.storage.documents import load_whole, sealed
 

@@ -36,11 +36,11 @@ from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.ring.view import ClusterView
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import StandingAsk, StandingReply
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.advance import Waiting, may_advance, readers_away
 from quorate.node.membership.plans.bootstrap import PlanBootstrap

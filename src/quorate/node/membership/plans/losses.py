@@ -9,11 +9,11 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
-from quorate.dynamo.ring.joint import JointPlacements
-from quorate.dynamo.ring.metadata import ClusterMetadata
-from quorate.dynamo.ring.regions import members_by_region, region_of, regions_of
+from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import Side
-from quorate.node.membership.plans.advance import Quorum
+from quorate.node.membership.joint import JointPlacements
+from quorate.node.membership.metadata import ClusterMetadata
+from quorate.node.membership.regions import members_by_region, region_of, regions_of
 
 Extent = Literal["all", "partitions", "last_writes"]
 _SENTENCES: Final[dict[Extent, str]] = {

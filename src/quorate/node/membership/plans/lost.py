@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
+from quorate.base.members import Member
 from quorate.base.plain_text import shell_word
-from quorate.dynamo.ring.regions import members_by_region
-from quorate.dynamo.ring.ring import Member
+from quorate.node.membership.regions import members_by_region
 from quorate.node.membership.workers import by_host
 
 

@@ -15,12 +15,12 @@ from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
 from quorate.base.plain_text import shell_word
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.ring.joint import JointPlacements
-from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import pause
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.joint import JointPlacements
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.protocol import majority
 from quorate.node.membership.plans.advance import held_up_by
 from quorate.node.membership.plans.lost import removal

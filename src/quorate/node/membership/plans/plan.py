@@ -27,14 +27,17 @@ import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, REPLICAS_MAX
-from quorate.dynamo.ring.claim import EXTRA_MOVES_PER_CENT, claim_regions
-from quorate.dynamo.ring.joint import JointPlacements, Scheme, counts_of, is_copied
-from quorate.dynamo.ring.placement import check_members, check_ring
-from quorate.dynamo.ring.regions import in_region, members_by_region, owners_by_region, tokens_by_member
-from quorate.dynamo.ring.ring import Member, Ring
-from quorate.dynamo.ring.transition import Side, StagedRing, begin, check_steady, forced, side_of, steady_ring
-from quorate.node.membership.plans.advance import Quorum
+from quorate.base.members import Member
+from quorate.dynamo.ring.claim import EXTRA_MOVES_PER_CENT
+from quorate.dynamo.ring.ring import Ring
+from quorate.dynamo.ring.schemes import Quorum, Scheme, counts_of, is_copied
+from quorate.dynamo.ring.transition import Side, StagedRing, side_of
+from quorate.dynamo.ring.validation import check_members, check_ring
+from quorate.node.membership.create import claim_regions
+from quorate.node.membership.joint import JointPlacements
 from quorate.node.membership.plans.lost import removal, shortage
+from quorate.node.membership.plans.stages import begin, check_steady, forced, steady_ring
+from quorate.node.membership.regions import in_region, members_by_region, owners_by_region, tokens_by_member
 
 Kind = Literal["join", "leave", "replace", "weight", "relocate", "force"]
 PLAN_ID_DIGITS = 16

@@ -17,6 +17,7 @@ import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
+from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.plain_text import shell_word
 from quorate.dynamo.gossip.gather import Answers, ask
@@ -24,18 +25,15 @@ from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.anti_entropy import ranges_text
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
-from quorate.dynamo.ring.joint import scheme_of
-from quorate.dynamo.ring.metadata import ClusterMetadata
-from quorate.dynamo.ring.regions import tokens_by_member
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import Stage, StagedRing, move_member, side_of
+from quorate.dynamo.ring.schemes import Quorum, scheme_of
+from quorate.dynamo.ring.transition import Stage, StagedRing, side_of
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import run
 from quorate.node.buckets.bucket_changes import changing
 from quorate.node.membership.candidates import Candidates, as_member
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
-from quorate.node.membership.plans.advance import Quorum
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
 from quorate.node.membership.plans.driver import PlanDriver
 from quorate.node.membership.plans.losses import displacement_warnings, loss_warnings, losses
@@ -51,8 +49,10 @@ from quorate.node.membership.plans.plan import (
 )
 from quorate.node.membership.plans.region_changes import check_kept, check_unnamed, consequences, members_in
 from quorate.node.membership.plans.risks import refused_for_good
+from quorate.node.membership.plans.stages import move_member
 from quorate.node.membership.plans.succession import forced, plan_with_copies, started, taken_back
 from quorate.node.membership.reachable_members import Present, find_reachable
+from quorate.node.membership.regions import tokens_by_member
 from quorate.node.membership.workers import called
 from quorate.node.reports.messages import StatusRequest
 from quorate.node.store import Admin, MembershipChange, Remedy

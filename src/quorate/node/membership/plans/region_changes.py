@@ -8,12 +8,21 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from quorate.base.errors import CallerError
+from quorate.base.members import Member
 from quorate.base.plain_text import operands
 from quorate.dynamo.ring.buckets import DEFAULTS, FOLLOW, BucketProperties, BucketTable
-from quorate.dynamo.ring.metadata import ClusterMetadata
-from quorate.dynamo.ring.regions import RegionalLists, bits_of, members_by_region, regions_of, sizes_of, with_first
-from quorate.dynamo.ring.ring import Member, Ring, shown_region
+from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import Side
+from quorate.node.membership.metadata import ClusterMetadata
+from quorate.node.membership.regions import (
+    RegionalLists,
+    bits_of,
+    members_by_region,
+    regions_of,
+    shown_region,
+    sizes_of,
+    with_first,
+)
 
 BUCKETS_NAMED_MAX = 3
 

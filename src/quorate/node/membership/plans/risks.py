@@ -16,12 +16,11 @@ from msgspec.structs import replace
 
 from quorate.base.plain_text import operands, shell_word
 from quorate.dynamo.ring.buckets import DEFAULTS, NOTHING_SET, BucketSettings, copies_for, majority
-from quorate.dynamo.ring.joint import JointPlacements, Scheme
-from quorate.dynamo.ring.metadata import ClusterMetadata
-from quorate.dynamo.ring.regions import members_by_region, nodes_of_largest
-from quorate.dynamo.ring.ring import shown_region
-from quorate.node.membership.plans.advance import Quorum
+from quorate.dynamo.ring.schemes import Quorum, Scheme
+from quorate.node.membership.joint import JointPlacements
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.plans.succession import hosts_of
+from quorate.node.membership.regions import members_by_region, nodes_of_largest, shown_region
 
 RISKS_MAX = 16
 """Buckets that are named."""

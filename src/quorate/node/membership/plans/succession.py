@@ -23,15 +23,16 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
+from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import DEFAULTS, FOLLOW, BucketTable, copies_for
-from quorate.dynamo.ring.joint import JointPlacements
-from quorate.dynamo.ring.metadata import ClusterMetadata, quorums
-from quorate.dynamo.ring.regions import check_regions, members_by_region
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import abort, begin, connecting, next_stage, side_of, steady_ring
-from quorate.node.membership.plans.advance import Quorum
+from quorate.dynamo.ring.schemes import Quorum
+from quorate.dynamo.ring.transition import side_of
+from quorate.node.membership.joint import JointPlacements
+from quorate.node.membership.metadata import ClusterMetadata, quorums
 from quorate.node.membership.plans.plan import PLAN_ID_DIGITS, Plan, plan_force, start
 from quorate.node.membership.plans.region_changes import is_renaming, with_deciding_region
+from quorate.node.membership.plans.stages import abort, begin, connecting, next_stage, steady_ring
+from quorate.node.membership.regions import check_regions, members_by_region
 from quorate.node.membership.workers import by_host
 
 UNDER_WAY = "n, r and w cannot be changed while plan"

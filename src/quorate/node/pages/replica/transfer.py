@@ -27,12 +27,13 @@ from quorate.base.limits import (
 )
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.gossip.answers import answer
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.messages import WriteReply
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record_types import Record
 from quorate.net.messages import PeerMessage, Status
-from quorate.net.waits import answer, pause, run
+from quorate.net.waits import pause, run
 from quorate.node.pages.members import TOO_MUCH
 from quorate.node.pages.messages import PagesAsk, PagesOffer, PagesReply
 from quorate.node.pages.missing import LongMerge, PagesMissing

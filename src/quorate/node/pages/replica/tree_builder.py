@@ -11,11 +11,12 @@ from typing import Final
 
 from quorate.base.errors import StorageError
 from quorate.base.limits import PAGED_KEYS_NOTED_MAX, PAGES_KEPT_MS, PAGES_REPLY_BYTES_MAX
+from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.versions.actor import EPOCH_MASK, make_actor
 from quorate.dynamo.versions.record_types import Actor, Dot, VersionVector
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.net.messages import Status
-from quorate.net.waits import answers, pause, run
+from quorate.net.waits import pause, run
 from quorate.node.context import NodeContext
 from quorate.node.pages.adoption import BUILDERS, Adoption
 from quorate.node.pages.layout import roots_of

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
-from quorate.dynamo.ring.metadata import PAST_MAX, following, leaves_out, of_value, to_value
+from quorate.node.membership.metadata import PAST_MAX, following, leaves_out, of_value, to_value
 from quorate.node.membership.paxos.forks import lost_settings
 from quorate.node.membership.paxos.protocol import RingValue
 from tests.unit.small_cluster import SmallCluster, founding

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.dynamo.ring.transition import FORCED_VERSIONS
 from quorate.node.membership.paxos import protocol as rc
 from quorate.node.membership.paxos.chain import RingChain
 from quorate.node.membership.paxos.ledger import Memory
 from quorate.node.membership.paxos.proposer import End, Proposer
 from quorate.node.membership.paxos.protocol import Ballot, Reason, RingValue
 from quorate.node.membership.paxos.recovery import RecoveryRound
+from quorate.node.membership.plans.stages import FORCED_VERSIONS
 from tests.unit.node.membership.paxos.votes import chain, decide, refusal, ring, save, vote
 
 

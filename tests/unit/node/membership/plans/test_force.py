@@ -6,12 +6,13 @@ import msgspec
 import pytest
 
 from quorate.base.errors import CallerError
-from quorate.dynamo.ring.joint import JointPlacements
-from quorate.dynamo.ring.metadata import voters
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import FORCED_VERSIONS, Departed, Side, Stage, abort, move_member, next_stage
+from quorate.base.members import Departed, Member
+from quorate.dynamo.ring.transition import Side, Stage
+from quorate.node.membership.joint import JointPlacements
+from quorate.node.membership.metadata import voters
 from quorate.node.membership.plans.advance import may_advance
 from quorate.node.membership.plans.plan import plan_force, plan_leave, plan_replace, plan_weight, start
+from quorate.node.membership.plans.stages import FORCED_VERSIONS, abort, move_member, next_stage
 from tests.property.transition_model import member
 from tests.unit.dynamo.ring.staged_rings import DEFAULT, ring_of, through
 

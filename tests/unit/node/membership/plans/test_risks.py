@@ -5,10 +5,10 @@ from __future__ import annotations
 import msgspec
 
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketSettings, BucketTable
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.joint import JointPlacements
-from quorate.dynamo.ring.metadata import ClusterMetadata
 from quorate.dynamo.ring.transition import staged
+from quorate.node.membership.create import create_ring
+from quorate.node.membership.joint import JointPlacements
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.plans.risks import RISKS_MAX, refused_for_good, risks
 from quorate.node.membership.plans.succession import advanced, with_buckets, with_changes
 from quorate.node.store import Admin

@@ -6,11 +6,11 @@ import msgspec
 import pytest
 
 from quorate.base.errors import CallerError
+from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketSettings, BucketTable
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.metadata import ClusterMetadata
-from quorate.dynamo.ring.ring import Member
 from quorate.dynamo.ring.transition import Stage, staged
+from quorate.node.membership.create import create_ring
+from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.plans.plan import plan_join, plan_leave
 from quorate.node.membership.plans.succession import (
     advanced,

@@ -11,8 +11,9 @@ from collections.abc import Sequence
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import MEMBER_WEIGHT_MAX, MEMBERS_MAX, REPLICAS_MAX, SLOTS
+from quorate.base.members import Member
 from quorate.dynamo.ring.preference import PreferenceLists
-from quorate.dynamo.ring.ring import Member, Ring
+from quorate.dynamo.ring.ring import Ring
 
 BALANCE_TOLERANCE = 0.05
 """How far a member may be from its fair share of the tokens, unless one token is more than that."""

@@ -37,66 +37,30 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from functools import cached_property
-from typing import Final
 
 import msgspec
 
 from quorate.base.limits import REGIONS_MAX, REPLICAS_MAX
 from quorate.dynamo.ring.preference import PreferenceLists, first_equal
-from quorate.dynamo.ring.regions import ALL, TOGETHER, ListsTogether, RegionalLists, regions_of
 from quorate.dynamo.ring.ring import Ring
+from quorate.dynamo.ring.schemes import (
+    _SHIFT,
+    TOGETHER,
+    Scheme,
+    changes_nothing,
+    counts_of,
+    is_copied,
+    regions_kept,
+)
 from quorate.dynamo.ring.transition import Side, Stage, StagedRing, Transition
+from quorate.node.membership.regions import ListsTogether, RegionalLists, regions_of
 
 Change = tuple[tuple[int, ...], tuple[int, ...]]
 """The replicas before and after, each ascending: all that the rules of `advance.py` need to know of a partition."""
 
 Lists = PreferenceLists | ListsTogether
 
-Scheme = int
-"""What buckets have in common whose keys are placed alike: their n, and the regions that keep them. Of buckets for
-which a plan changes any of that, `scheme_of`."""
-_SHIFT: Final = 8
-_COPIED: Final = 1 << 2 * _SHIFT - 1
-"""In a bit that no n needs, because schemes are stored in four bytes."""
 assert REPLICAS_MAX < 1 << _SHIFT - 1 and REGIONS_MAX < _SHIFT
-
-
-def scheme_of(
-    before: int, after: int, regions_before: int = ALL, regions_after: int = ALL, copied: bool = False
-) -> Scheme:
-    """The scheme of buckets that have `before` replicas on the one side of the plan and `after` on the other.
-
-    `regions_…`: the bits of the regions that keep them (`regions.bits_of`): of both sides, or `ALL`. `copied`: the
-    other regions keep non-voting copies, on both sides.
-    """
-    count = before if before == after else before << _SHIFT | after
-    regions = regions_after if regions_before == regions_after else regions_before << _SHIFT | regions_after
-    return regions << 2 * _SHIFT | count | (_COPIED if copied else 0)
-
-
-def is_copied(scheme: Scheme) -> bool:
-    """Do the regions that do not decide these buckets keep non-voting copies?"""
-    return bool(scheme & _COPIED)
-
-
-def _pair(bits: int) -> tuple[int, int]:
-    before = bits >> _SHIFT
-    return (before, bits & (1 << _SHIFT) - 1) if before else (bits, bits)
-
-
-def counts_of(scheme: Scheme) -> tuple[int, int]:
-    """n on the side before, and on the side after."""
-    return _pair(scheme & _COPIED - 1)
-
-
-def regions_kept(scheme: Scheme) -> tuple[int, int]:
-    """The bits of the regions on the side before, and on the side after."""
-    return _pair(scheme >> 2 * _SHIFT)
-
-
-def changes_nothing(scheme: Scheme) -> bool:
-    """Are both sides of the plan alike for it?"""
-    return counts_of(scheme)[0] == counts_of(scheme)[1] and regions_kept(scheme)[0] == regions_kept(scheme)[1]
 
 
 class JointPlacement(msgspec.Struct, frozen=True, gc=False):

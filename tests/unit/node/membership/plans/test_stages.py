@@ -9,23 +9,15 @@ import msgspec
 import pytest
 
 from quorate.base.errors import CallerError
+from quorate.base.members import Departed, Member
 from quorate.dynamo.quorum.put_tally import FAIL, SUCCEED, WAIT, JointPutTally
-from quorate.dynamo.ring.create import create_ring
-from quorate.dynamo.ring.joint import JointPlacements
-from quorate.dynamo.ring.ring import Member
-from quorate.dynamo.ring.transition import (
-    LONG_AGO_MS,
-    Departed,
-    Stage,
-    StagedRing,
-    abort,
-    connecting,
-    next_stage,
-    staged,
-    steady_ring,
-)
-from quorate.node.membership.plans.advance import Quorum, Waiting, may_advance, sources_awaited
+from quorate.dynamo.ring.schemes import Quorum, sources_awaited
+from quorate.dynamo.ring.transition import Stage, StagedRing, staged
+from quorate.node.membership.create import create_ring
+from quorate.node.membership.joint import JointPlacements
+from quorate.node.membership.plans.advance import Waiting, may_advance
 from quorate.node.membership.plans.plan import Plan, plan_join, plan_leave, plan_replace, plan_weight, start
+from quorate.node.membership.plans.stages import LONG_AGO_MS, abort, connecting, next_stage, steady_ring
 from tests.property.transition_model import Model, State, chain, member
 from tests.unit.dynamo.ring.staged_rings import DEFAULT, ring_of, through
 

@@ -7,14 +7,15 @@ import pytest
 
 from quorate.base.errors import CallerError, PeerError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
-from quorate.dynamo.ring import metadata as module
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketSettings, BucketTable
-from quorate.dynamo.ring.metadata import ClusterMetadata, of_value, quorums, read_ring, to_value, voters
 from quorate.dynamo.ring.preference import PreferenceLists
-from quorate.dynamo.ring.transition import Side, StagedRing, next_stage
+from quorate.dynamo.ring.schemes import Quorum
+from quorate.dynamo.ring.transition import Side, StagedRing
+from quorate.node.membership import metadata as module
+from quorate.node.membership.metadata import ClusterMetadata, of_value, quorums, read_ring, to_value, voters
 from quorate.node.membership.paxos.protocol import RingValue
-from quorate.node.membership.plans.advance import Quorum
 from quorate.node.membership.plans.plan import plan_join, plan_leave, plan_replace, start
+from quorate.node.membership.plans.stages import next_stage
 from tests.property.transition_model import member
 from tests.unit.dynamo.ring.staged_rings import ring_of
 

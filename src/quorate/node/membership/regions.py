@@ -24,23 +24,20 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from itertools import zip_longest
-from typing import Final, TypeVar
+from typing import TypeVar
 
 import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import REGIONS_MAX
+from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.preference import PreferenceList, PreferenceLists
-from quorate.dynamo.ring.ring import Member, Ring
+from quorate.dynamo.ring.ring import Ring
+from quorate.dynamo.ring.schemes import ALL, TOGETHER
 from quorate.dynamo.ring.transition import Side, StagedRing
 
 RingT = TypeVar("RingT", Ring, Side)
-
-ALL: Final = 0
-"""Stands for all regions where a set of them is named by its bits."""
-TOGETHER: Final = 1 << REGIONS_MAX
-"""Beside those bits: the replicas in these regions are the replicas of one ring. A majority of all of them decides."""
 
 
 def members_by_region(members: Sequence[Member]) -> dict[str, list[Member]]:
@@ -204,3 +201,8 @@ class RegionalLists:
         if bits & TOGETHER:
             return ListsTogether([self.of(one) for one in keeping])
         return self.of(region if region in keeping else keeping[0])
+
+
+def shown_region(region: str) -> str:
+    """How sentences call it."""
+    return region or "the region without a name"

@@ -1,6 +1,6 @@
 """How long a node remembers that it has lost contact with a member."""
 
-from quorate.dynamo.gossip.lost_contacts import LOSSES_MAX, LostContacts
+from quorate.node.peers.lost_contacts import LOSSES_MAX, LostContacts
 
 
 def test_a_loss_is_forgotten_only_by_time_in_contact():

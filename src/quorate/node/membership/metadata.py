@@ -30,8 +30,13 @@ from quorate.base.limits import SLOTS
 from quorate.base.ranges import BucketOrAll, Count, Hash, Small, Text
 from quorate.compat.levels import FIRST_LEVEL
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable, majority
-from quorate.dynamo.ring.regions import (
-    TOGETHER,
+from quorate.dynamo.ring.ring import Ring
+from quorate.dynamo.ring.schemes import TOGETHER, Quorum
+from quorate.dynamo.ring.transition import Side, StagedRing, side_of
+from quorate.node.buckets.bucket_epochs import UNUSED, BucketEpochs
+from quorate.node.indexes.declarations import NO_INDEXES, IndexTable
+from quorate.node.membership.paxos.protocol import RING_BYTES_MAX, RingValue
+from quorate.node.membership.regions import (
     bits_of,
     deciding_bits,
     members_by_region,
@@ -40,12 +45,6 @@ from quorate.dynamo.ring.regions import (
     regions_of,
     sizes_of,
 )
-from quorate.dynamo.ring.ring import Ring
-from quorate.dynamo.ring.transition import Side, StagedRing, side_of
-from quorate.node.buckets.bucket_epochs import UNUSED, BucketEpochs
-from quorate.node.indexes.declarations import NO_INDEXES, IndexTable
-from quorate.node.membership.paxos.protocol import RING_BYTES_MAX, RingValue
-from quorate.node.membership.plans.advance import Quorum
 from quorate.node.membership.secrets import ACCEPTED_MAX, ClusterSecret
 from quorate.node.transactions.traces import Traces
 from quorate.node.users.users import USERS_MAX, User, without_passwords

@@ -1,0 +1,52 @@
+"""The first ring of a cluster: the only one that is made from nothing.
+
+Every later version is a function of the one before it (`claim.py`), decided by the members. Two of the choices made
+here hold for the life of the cluster: its id, and the number of its partitions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from quorate.base.members import Member
+from quorate.dynamo.ring.claim import claim
+from quorate.dynamo.ring.ring import Ring
+from quorate.dynamo.ring.transition import Side
+from quorate.dynamo.ring.validation import check_members
+from quorate.node.membership.regions import check_regions, members_by_region, owners_by_region
+
+
+def create_ring(cluster_id: str, members: Sequence[Member], partitions: int, n: int = 3) -> Ring:
+    """Version 1 of a cluster's ring. `partitions` is Q, `n` the number of replicas that the ring is laid out for.
+
+    Raises `CallerError` with the reason if no valid ring can be made of this.
+    """
+    side = claim_regions(None, members, partitions, n)
+    return Ring(cluster_id, 1, side.members, side.owners, side.further)
+
+
+def claim_regions(previous: Side | None, members: Sequence[Member], partitions: int, n: int) -> Side:
+    """The side on which these `members` own the `partitions`, each region by itself; as `claim`."""
+    check_members(members)
+    check_regions(members)
+    found = members_by_region(members)
+    owned = {} if previous is None else _renamed(previous, found)
+    owners = {
+        region: claim(owned.get(region), found[region], partitions, n)
+        for region in [*(region for region in owned if region in found), *(one for one in found if one not in owned)]
+    }
+    first = next(iter(owners))
+    return Side(list(members), owners.pop(first), owners)
+
+
+def _renamed(previous: Side, members: Mapping[str, Sequence[Member]]) -> dict[str, list[int]]:
+    """The owners before, by region. One that has another name now, and members that it had before, keeps its owners."""
+    owned = owners_by_region(previous)
+    region_before = {member.number: member.region for member in previous.members}
+    names: dict[str, str] = {}
+    for region, found in members.items():
+        before = list(dict.fromkeys(region_before.get(member.number) for member in found))
+        former = before[0] if len(before) == 1 else None
+        if region not in owned and former is not None and former not in members:
+            names[former] = region
+    return {names.get(region, region): owners for region, owners in owned.items()}
