@@ -11,6 +11,7 @@ from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.hints.store import HintStore
 from quorate.dynamo.ring.view import BucketView, ClusterView
+from quorate.dynamo.versions.new_versions import NewVersions
 from quorate.dynamo.versions.record import Record
 from quorate.dynamo.versions.records import CommitCallback
 from quorate.dynamo.versions.storage import Storage
@@ -28,6 +29,7 @@ from quorate.node.tombstones.stamp_store import StampStore
 from quorate.node.transactions.emptied_note import EmptiedNote
 from quorate.node.transactions.withheld import Withheld
 from quorate.node.values import NodeValues
+from quorate.node.versions.new_versions import NodeVersions
 
 
 class NodeStorage(Storage):
@@ -46,13 +48,16 @@ class NodeStorage(Storage):
         self.records.recent, self.records.arrivals = self.recent, self.arrivals
         self.records.decoded, self.records.pages = self.decoded, self.pages
         self.records.note_endings = self.note_endings
-        self.new_versions = self.versions
         self.stamps = StampStore(engine, self.commits)
         self.completions = CompletionStore(ports, self.commits)
         self.lone_spans = LoneSpans(ports, view, self)
         self.registers = RegisterStore(engine, self.commits, self.records, view, ports.options.sync_transactions)
         self.emptied = EmptiedNote(engine, view)
         self.withheld = Withheld(ports, view, self.registers.traced)
+
+    def _open_versions(self, ports: Ports) -> NewVersions:
+        self.new_versions = NodeVersions(ports.number, self.epochs, self.hybrid_clock, ports.clock, self._view)
+        return self.new_versions
 
     def _open_values(self, ports: Ports) -> Values:
         options = ports.options
@@ -81,6 +86,9 @@ class NodeStorage(Storage):
             self.registers.learn(key, body, bucket.synced, callback, argument)
         else:
             self.records.merge(key, body, bucket.last_write_wins, bucket.synced, callback, argument)
+
+    def withholds_records(self) -> bool:
+        return self.withheld.may_hold_any()
 
     def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:
         return bucket.synced or (bucket.serialised and self.registers.syncs_copy(body))

@@ -1,9 +1,93 @@
-"""New versions."""
+"""The coordinator's part of a put: it gives the write a dot and a time, and builds the new record.
+
+A put with a context replaces the siblings that the context covers. A put without one, and every put in a
+last-write-wins bucket, replaces all that the coordinator holds.
+"""
 
 from __future__ import annotations
 
-from quorate.dynamo.quorum.requests import PutResult
+from typing import Final
+
+from quorate.base.errors import CallerError
+from quorate.base.keyspace import key_hash
+from quorate.base.limits import SIBLINGS_MAX
+from quorate.base.ports import Clock
+from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.versions.actor import remembers, unobstructed, vouches
+from quorate.dynamo.versions.dotted_version_vectors import context_of, next_counter, update
+from quorate.dynamo.versions.epochs import Epochs
+from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
+from quorate.dynamo.versions.record import TOMBSTONE, Actor, Context, Record, Sibling, VersionVector, encode_record
+from quorate.dynamo.versions.records import Previous
+from quorate.dynamo.versions.version_vectors import descends, join
+from quorate.net.messages import NO_PREVIOUS
+from quorate.node.retries.operations import FOREIGN_CONTEXT
 
 Coordinated = tuple[PutResult, bytes, int, int, bool]
-"""What a put leads to: its result, the new record's bytes and marker, the digest it was built on (or `NO_PREVIOUS`),
-and whether its one event is to replace everything that others hold."""
+"""A put that is ready to be stored: the client's result, the encoded record, its marker, the digest of the record that
+it directly follows (or `NO_PREVIOUS`), and whether it should replace all that other replicas hold."""
+
+COUNTER_MAX: Final = 1 << 62
+"""No actor counts this far. A higher counter comes from a faulty peer, and the actor is abandoned."""
+
+
+def limit_siblings(old: Record | None, new: Record) -> None:
+    """Raise `CallerError` if a put would add a sibling to a key that has too many."""
+    count = len(new.siblings)
+    if count > SIBLINGS_MAX and (old is None or count > len(old.siblings)):
+        raise CallerError(
+            f"this key already has {count - 1} siblings; put with the context of a get, or without a context, to "
+            "replace them"
+        )
+
+
+class NewVersions:
+    """Makes the versions that this node coordinates. `node.versions.new_versions` has a full node's subclass."""
+
+    def __init__(self, member: int, epochs: Epochs, hybrid_clock: HybridLogicalClock, clock: Clock) -> None:
+        self._member = member
+        self._epochs = epochs
+        self._hybrid_clock = hybrid_clock
+        self._clock = clock
+
+    def coordinate(
+        self, key: bytes, found: Previous, request: PutRequest, ttl_ms: int, last_write_wins: bool
+    ) -> Coordinated:
+        """Apply `request` to the record that was `found`, without storing anything. `ttl_ms` is the bucket's TTL.
+
+        Raises `Overloaded` if no epoch is reserved, and `CallerError` for another key's context or too many siblings.
+        """
+        record, marker, previous_digest = found
+        here, name = context_of(record), key_hash(key)
+        seen = here if request.context is None else request.context
+        if seen.key_hash and seen.key_hash != name:
+            raise CallerError(FOREIGN_CONTEXT)
+        if not descends(here.clock, seen.clock):
+            previous_digest = NO_PREVIOUS  # The writer has seen writes that this replica lacks.
+        if not (vouches(marker, self._epochs.floor, self._member) and remembers(marker, here.clock, seen.clock)):
+            marker = 0
+        replaces_all = request.context is None or last_write_wins
+        replaced = join(here.clock, seen.clock) if replaces_all else seen.clock
+
+        actor, marker = self._actor_of_put(record, marker, replaced)
+        counter, now_ms = next_counter(record, replaced, actor), self._clock.wall_ms()
+        time = self._hybrid_clock.tick(now_ms, max(here.time, seen.time))
+        kind, expiry_ms = (TOMBSTONE, 0) if request.delete else request.lifetime(ttl_ms, now_ms)
+        value = b"" if request.delete else request.value
+        new = update(record, replaced, Sibling(actor, counter, time, value, request.content_type, kind, expiry_ms))
+        limit_siblings(record, new)
+        result = PutResult(Context({**replaced, actor: counter}, time, name), len(new.siblings))
+        return result, encode_record(new), marker, previous_digest, replaces_all
+
+    def _actor_of_put(self, record: Record | None, marker: int, replaced: VersionVector | None) -> tuple[Actor, int]:
+        """The actor for a put that replaces `replaced` (None: everything), and the record's new marker.
+
+        Pass 0 as `marker` if this store cannot vouch for it.
+        """
+        if record is None or not marker:
+            marker = self._epochs.mint()
+            return marker, marker
+        actor = marker if replaced is None else unobstructed(marker, record, replaced)
+        if not actor or record.clock.get(actor, 0) > COUNTER_MAX:
+            actor = self._epochs.mint()
+        return actor, marker

@@ -15,9 +15,9 @@ from quorate.dynamo.repair.trees import Trees
 from quorate.dynamo.ring.view import BucketView, ClusterView
 from quorate.dynamo.versions.epochs import Epochs
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
+from quorate.dynamo.versions.new_versions import NewVersions
 from quorate.dynamo.versions.records import CommitCallback, RecordStore
 from quorate.dynamo.versions.values import Values
-from quorate.node.versions.new_versions import NodeVersions
 from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.record_cache import RecordCache
 
@@ -51,15 +51,16 @@ class Storage:
             count=ports.count,
         )
         self.hybrid_clock = HybridLogicalClock(options.clock_skew_max_ms)
-        self.versions = NodeVersions(
-            member=ports.number, epochs=self.epochs, hybrid_clock=self.hybrid_clock, clock=clock, view=view
-        )
+        self.versions = self._open_versions(ports)
         self.first_actor = 0
         """A put must not continue an actor that is older than this. It is 0 unless the node is cut off."""
         self.began_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
         self.values = self._open_values(ports)
         self.records = RecordStore(ports, self.commits, self.cache, self.trees, self.hybrid_clock, self.values)
         self.hints = self._open_hints(ports)
+
+    def _open_versions(self, ports: Ports) -> NewVersions:
+        return NewVersions(ports.number, self.epochs, self.hybrid_clock, ports.clock)
 
     def _open_values(self, ports: Ports) -> Values:
         return Values()
@@ -77,6 +78,10 @@ class Storage:
     def discards(self, key: bytes) -> bool:
         """True if the record under `key` belongs to a dropped bucket, and is no longer repaired."""
         return self._view.discards(key)
+
+    def withholds_records(self) -> bool:
+        """True if some records must not be passed on for now. This node then takes no part in anti-entropy."""
+        return False
 
     def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:
         """True if a record from a repair or a transfer counts as stored only after an fsync."""

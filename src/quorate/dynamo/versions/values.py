@@ -7,9 +7,9 @@ In the paper a value is opaque bytes, and the methods of `Values` behave accordi
 from __future__ import annotations
 
 from quorate.base.steps import Wait
+from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.dynamo.versions.record import Record, decode_record
 from quorate.net.messages import PeerMessage
-from quorate.node.versions.algebra import resolve_last_write_wins, sync
 
 
 class Values:

@@ -1,4 +1,4 @@
 """TODO.
 
-Pure modules: `deduplication`, `messages`, `operations`, `retention`.
+Pure modules: `attempts`, `deduplication`, `messages`, `operations`, `retention`.
 """

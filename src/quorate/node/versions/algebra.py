@@ -1,25 +1,13 @@
-"""Dotted version vector sets: the algebra of records. `update` adds an event, `sync` merges two replicas' records, and
-`change_expiry` changes when values expire, which is no event.
+"""Merges and updates the records of a full node, by extending `dynamo.versions.dotted_version_vectors`.
 
-A record says two things: which events it has heard of (its clock), and which of those still stand (its siblings, each
-with its dot). An event that is covered and not among the siblings has been overwritten. So merging needs no history: a
-sibling survives if the other side holds it too, or has never heard of it.
+- The elements of collections merge beside the siblings (`node.crdt.merge`).
+- Several attempts at one write count as one (`node.retries.attempts`).
+- A string's expiry can change without a new version, and the later change wins. So a change never brings back an
+  overwritten value. `node.expiry.origins` passes changes on to edits of the value; only for those does the order of
+  merges matter.
 
-Invariants (Preguiça et al., "Dotted Version Vectors", 2010; Almeida et al., "Scalable and Accurate Causality Tracking
-for Eventually Consistent Stores", DAIS 2014):
-- `sync` is commutative, associative and idempotent on the records that the protocol makes, so retries, hints, repair
-  and transfers may apply it in any order and any number of times;
-- all of this holds only while no dot is ever issued twice: `actor.py` is the rule that ensures it;
-- a record's latest sibling is at least as late as every event that its clock covers: whatever overwrote an event, or
-  beat it under last-write-wins, was later. So `context_of` needs no time of its own in the record, and
-  `resolve_last_write_wins` after `sync` keeps the three laws, except beside late attempts, where it still converges;
-- a string's lifetime belongs to its sibling, and the later change of it wins. So a change goes wherever the value goes,
-  and never brings back a value that was overwritten meanwhile. `node.expiry.key_epochs` extends this to elements, and
-  `origins` to values that keep the lifetime of the one that they replace. For those lifetimes alone, the order of
-  merges can matter.
-
-Rejected: a version vector a sibling, with which a coordinator cannot tell two writes of one stale context apart without
-an entry for each client; a causal graph, which is exact and unbounded (the tests use one as the judge).
+A record's latest sibling is at least as late as every write that its clock covers. So `resolve_last_write_wins` after
+`sync` is still commutative, associative and idempotent, except beside late attempts, where it only converges.
 """
 
 from __future__ import annotations
@@ -30,19 +18,17 @@ from quorate.base.limits import (
     CLOCK_SKEW_MAX_MS,
     ENDED_MAX,
 )
-from quorate.dynamo.versions.dotted_version_vectors import by_dot, by_time, is_live, winner
+from quorate.dynamo.versions import dotted_version_vectors as plain
+from quorate.dynamo.versions.dotted_version_vectors import by_dot, by_time, has_seen, is_live, next_counter, winner
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS, TIME_MAX
 from quorate.dynamo.versions.record import (
     TOMBSTONE,
     Actor,
     Context,
-    Dot,
     Record,
     Sibling,
-    VersionVector,
 )
 from quorate.dynamo.versions.record_types import BLIND
-from quorate.dynamo.versions.version_vectors import descends, end_of_block, join
 from quorate.node.crdt.merge import sync_elements, unseen_elements
 from quorate.node.expiry.origins import with_latest_expiries
 from quorate.node.retries.attempts import (
@@ -59,28 +45,28 @@ from quorate.node.versions.losers import as_loser, has_loser, is_loser, unmarked
 
 
 def sync(left: Record, right: Record) -> Record:
-    """Everything that stands in `left` or `right` once each has heard of what the other knows.
-
-    Returns the very object `left`, or else `right`, if the result equals it, so that callers can keep its bytes.
-    """
+    """Merge two copies of a record. If the result equals `left` or `right`, that object is returned."""
     if left is right:
         return left
     if left.elements or right.elements:
         return _sync_with_elements(left, right)
-    if left.clock == right.clock:
-        if left.siblings == right.siblings:
-            return left
-    elif descends(right.clock, left.clock):
-        if _stand_against(right.siblings, left):
-            return right
-    elif descends(left.clock, right.clock) and _stand_against(left.siblings, right):
-        return left
-    return _merge(left, right)
+    return _sync_siblings(left, right)
+
+
+def _sync_siblings(left: Record, right: Record) -> Record:
+    merged = plain.sync(left, right, _one_of)
+    if not _any_origin(merged.siblings) or (left.clock == right.clock and left.siblings == right.siblings):
+        return merged
+    siblings = with_latest_expiries(merged.siblings, left, right)
+    for side in (left, right):
+        if merged.clock == side.clock and siblings == side.siblings:
+            return side
+    return Record(merged.clock, siblings)
 
 
 def _sync_with_elements(left: Record, right: Record) -> Record:
     elements = sync_elements(left, right)
-    merged = sync(Record(left.clock, left.siblings), Record(right.clock, right.siblings))
+    merged = _sync_siblings(Record(left.clock, left.siblings), Record(right.clock, right.siblings))
     siblings = with_latest_expiries(merged.siblings, left, right) if _any_origin(merged.siblings) else merged.siblings
     for side in (left, right):
         if elements == side.elements and siblings == side.siblings and merged.clock == side.clock:
@@ -95,44 +81,11 @@ def _any_origin(siblings: list[Sibling]) -> bool:
     return False
 
 
-def _stand_against(siblings: list[Sibling], other: Record) -> bool:
-    """Would all of `siblings` survive a sync with `other`, unchanged?"""
-    clock = other.clock
-    for sibling in siblings:
-        if clock.get(sibling.actor, 0) >= sibling.counter and sibling not in other.siblings:
-            return False
-    return not _any_origin(siblings)
-
-
-def _merge(left: Record, right: Record) -> Record:
-    clock = join(left.clock, right.clock)
-    kept: dict[Dot, Sibling] = {}
-    theirs = {sibling.dot: sibling for sibling in right.siblings}
-    for sibling in left.siblings:
-        twin = theirs.get(sibling.dot)
-        if twin is not None:
-            kept[sibling.dot] = _one_of(sibling, twin)
-        elif right.clock.get(sibling.actor, 0) < sibling.counter:
-            kept[sibling.dot] = sibling
-    for dot, sibling in theirs.items():
-        if left.clock.get(sibling.actor, 0) < sibling.counter:
-            kept[dot] = sibling
-    siblings = [kept[dot] for dot in sorted(kept)]
-    if _any_origin(siblings):
-        siblings = with_latest_expiries(siblings, left, right)
-    for side in (left, right):
-        if clock == side.clock and siblings == side.siblings:
-            return side
-    return Record(clock, siblings)
-
-
 def _one_of(sibling: Sibling, twin: Sibling) -> Sibling:
     """One of two siblings with one dot: the one with the higher count (`next_change`), then the one that lives longer.
 
     In all else they are equal, unless a store was brought back from a copy behind our back; then both sides must at
     least choose alike, or repair would never come to an end."""
-    if sibling == twin:
-        return sibling
     if is_loser(sibling) != is_loser(twin):
         return _one_of(as_loser(sibling), as_loser(twin))
     return max(sibling, twin, key=_content)
@@ -171,42 +124,28 @@ def update(
     `repeated`: an earlier attempt at `operation` may be stored somewhere (`Sibling.ended`).
     """
     assert time > context.time or time == TIME_MAX, "an event is later than everything its writer has seen"
-    seen = context.clock
-    clock: VersionVector
-    siblings: list[Sibling] = []
-    ended = context.ended
+    seen, ended = context.clock, context.ended
     deleted: tuple[int, ...] = ()
-    elements = () if record is None else unseen_elements(record.elements, seen)
-    if record is None:
-        clock = dict(seen)
-    else:
-        known = record.clock
-        clock = dict(known)
-        if seen is not known:
-            for other, counter in seen.items():
-                if clock.get(other, 0) < counter:
-                    clock[other] = counter
+    if record is not None:
+        has_seen_all = seen is record.clock
         for sibling in record.siblings:
-            if end_of_block(seen.get(sibling.actor, 0)) < sibling.counter:
-                siblings.append(sibling)
+            if not has_seen_all and not has_seen(seen, sibling):
                 continue
             if sibling.time >= time:
                 time = min(sibling.time + 1, TIME_MAX)
-            ended = sibling.ended + ended  # What only the context lists is the latest.
+            ended = sibling.ended + ended  # The context's entries are the newest, and come last.
             if kind == TOMBSTONE and sibling.operation:
-                deleted += (sibling.operation,)
+                deleted = (*deleted, sibling.operation)[-ENDED_MAX:]
     if repeated and operation:
         ended += (operation,)
     if ended:
         ended = latest_of(ended)
-    counter = end_of_block(clock.get(actor, 0)) + 1
-    clock[actor] = counter
-    siblings.append(
-        Sibling(actor, counter, time, value, content_type, kind, expiry_ms, operation, ended, deleted[-ENDED_MAX:])
-    )
-    if len(siblings) > 1:
-        siblings.sort(key=by_dot)
-    return Record(clock, siblings, elements)
+    counter = next_counter(record, seen, actor)
+    write = Sibling(actor, counter, time, value, content_type, kind, expiry_ms, operation, ended, deleted)
+    new = plain.update(record, seen, write)
+    if record is not None and record.elements:
+        return Record(new.clock, new.siblings, unseen_elements(record.elements, seen))
+    return new
 
 
 def live_siblings(record: Record, now_ms: int) -> list[Sibling]:

@@ -17,7 +17,6 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import key_hash
-from quorate.base.limits import SIBLINGS_MAX
 from quorate.base.ports import Clock
 from quorate.dynamo.quorum.requests import PutRequest, PutResult
 from quorate.dynamo.ring.view import ClusterView
@@ -25,7 +24,7 @@ from quorate.dynamo.versions.actor import member_of, remembers, unobstructed, vo
 from quorate.dynamo.versions.dotted_version_vectors import winner
 from quorate.dynamo.versions.epochs import Epochs
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
-from quorate.dynamo.versions.new_versions import Coordinated
+from quorate.dynamo.versions.new_versions import COUNTER_MAX, Coordinated, NewVersions, limit_siblings
 from quorate.dynamo.versions.record import (
     TOMBSTONE,
     Actor,
@@ -93,8 +92,6 @@ FirstRound = tuple[bytes, Context, Record | None]
 """What a put sent in its first round, what nodes hold beside it (`dynamo.quorum.second_round`), and the reset of their
 large collections (`node.pages.conflicts.reset_of`)."""
 
-_COUNTER_MAX: Final = 1 << 62
-"""Above this, an actor's events may not have numbers enough."""
 _NO_TOTALS: Final = (
     "the context cannot carry all counters of this key, and this node holds another version of them, so increments "
     "could count twice; read the key again, or subtract what you have read with HINCRBY or ZINCRBY"
@@ -122,14 +119,9 @@ def _result_beside_others(
     old: Record | None, new: Record, actor: Actor, replaced: VersionVector, name: int, since: int
 ) -> PutResult:
     """The result of a put by `actor` that leaves other siblings or elements. Raises `CallerError` for too many."""
-    count = len(new.siblings)
-    if count > SIBLINGS_MAX and (old is None or count > len(old.siblings)):
-        raise CallerError(
-            f"this key already has {count - 1} siblings; put with the context of a get, or without a context, to "
-            "replace them"
-        )
+    limit_siblings(old, new)
     own = next(sibling for sibling in new.siblings if sibling.actor == actor)
-    return PutResult(context_after_put(new, replaced, own, name, since), count)
+    return PutResult(context_after_put(new, replaced, own, name, since), len(new.siblings))
 
 
 def _spares_strings(change: Change) -> bool:
@@ -193,19 +185,14 @@ def _as_later_round(made: Coordinated) -> Coordinated:
     return result, encode_record(Record(record.clock | dot, siblings, record.elements)), made[2], made[3], made[4]
 
 
-class NodeVersions:
-    """The events of this store."""
-
-    __slots__ = ("_clock", "_epochs", "_hybrid_clock", "_member", "_view")
+class NodeVersions(NewVersions):
+    """Makes the versions that a full node coordinates: puts, their retries and second rounds, and element writes."""
 
     def __init__(
-        self, *, member: int, epochs: Epochs, hybrid_clock: HybridLogicalClock, clock: Clock, view: ClusterView
+        self, member: int, epochs: Epochs, hybrid_clock: HybridLogicalClock, clock: Clock, view: ClusterView
     ) -> None:
+        super().__init__(member, epochs, hybrid_clock, clock)
         self._view = view
-        self._member = member
-        self._epochs = epochs
-        self._hybrid_clock = hybrid_clock
-        self._clock = clock
 
     def coordinate(
         self,
@@ -408,16 +395,6 @@ class NodeVersions:
         """`ended` for a retry that is written now."""
         return (*ended, time_of_retry(self._clock.wall_ms()))
 
-    def _actor_of_put(self, record: Record | None, marker: int, replaced: VersionVector | None) -> tuple[Actor, int]:
-        """Also returns the marker. `marker` 0: this store cannot vouch for it. `replaced` None: everything."""
-        if record is None or not marker:
-            marker = self._epochs.mint()
-            return marker, marker
-        actor = marker if replaced is None else unobstructed(marker, record, replaced)
-        if not actor or record.clock.get(actor, 0) > _COUNTER_MAX:  # Nobody has counted so far: a peer made that up.
-            actor = self._epochs.mint()
-        return actor, marker
-
     def second_round(
         self, key: bytes, found: Previous, body: bytes, told: Context, last_write_wins: bool
     ) -> Coordinated | Redo:
@@ -544,6 +521,6 @@ class NodeVersions:
         """The actor to go on with, and the marker. `minted`: a new actor that no stored or sent event has."""
         if record is None or not vouches(marker, self._epochs.floor, self._member):
             marker = minted if vouches(minted, self._epochs.floor, self._member) else self._epochs.mint()
-        elif record.clock.get(marker, 0) > _COUNTER_MAX:
+        elif record.clock.get(marker, 0) > COUNTER_MAX:
             return self._epochs.mint(), marker
         return marker, marker

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum import second_round
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
-from quorate.dynamo.versions import records
+from quorate.dynamo.versions import new_versions as plain_versions
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.dotted_version_vectors import winner
 from quorate.dynamo.versions.epochs import Epochs
@@ -20,11 +20,11 @@ from quorate.dynamo.versions.version_vectors import join
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node import values
 from quorate.node.crdt import events
-from quorate.node.retries import deduplication_store, operations
+from quorate.node.retries import attempts, deduplication_store, operations
 from quorate.node.retries.attempts import is_derived
 from quorate.node.router import Router
 from quorate.node.store import ExpiryRequest, ExpiryResult
-from quorate.node.versions import algebra, new_versions
+from quorate.node.versions import algebra, contexts, new_versions
 from quorate.node.versions.contexts import context_of
 from quorate.node.versions.new_versions import NodeVersions
 from quorate_testing.sim.mutants.patches import Patches
@@ -97,8 +97,8 @@ def a_repeated_operation_is_done_twice(patches: Patches) -> None:
     unseen_because="a node must be cut off between storing a retried write and sending it; a scenario covers it",
 )
 def no_attempt_ends_with_another(patches: Patches) -> None:
-    patches.replace(algebra, "latest_of", lambda ended: ())
-    patches.replace(new_versions, "latest_of", lambda ended: ())
+    for module in (algebra, attempts, contexts, new_versions):
+        patches.replace(module, "latest_of", lambda ended: ())
 
 
 @mutant(
@@ -115,8 +115,8 @@ def a_write_names_no_operation(patches: Patches) -> None:
     def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write_wins: bool) -> Context:
         return replace(seen, ended=genuine_read(record, replace(seen, operations=()), now_ms, last_write_wins).ended)
 
-    genuine_puts, genuine_read = unfinished_puts, with_puts_read
-    patches.replace(algebra, "unfinished_puts", unfinished_puts)
+    genuine_puts, genuine_read = attempts.unfinished_puts, attempts.with_puts_read
+    patches.replace(attempts, "unfinished_puts", unfinished_puts)
     patches.replace(events, "unfinished_puts", unfinished_puts)
     patches.replace(new_versions, "with_puts_read", with_puts_read)
 
@@ -159,7 +159,7 @@ def the_earliest_write_wins(patches: Patches) -> None:
     def resolve(record: Record, keeps_losers: bool) -> Record:
         return Record(record.clock, [min(record.siblings, key=lambda sibling: sibling.time)])
 
-    patches.replace(records, "resolve_last_write_wins", resolve)
+    patches.replace(values, "resolve_last_write_wins", resolve)
 
 
 @mutant("In lww buckets, the clock also decides between a value and its successor.", ("D", "Z"))
@@ -210,4 +210,5 @@ def the_context_of_a_put_covers_everything(patches: Patches) -> None:
 
 @mutant("A store goes on with an actor of which an unseen event stands.", ("record", "D"))
 def an_actor_has_several_siblings(patches: Patches) -> None:
+    patches.replace(plain_versions, "unobstructed", lambda marker, record, seen: marker)
     patches.replace(new_versions, "unobstructed", lambda marker, record, seen: marker)
