@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from enum import Enum
+from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec import Meta
@@ -11,6 +12,22 @@ from quorate.base.limits import CHANGES_MAX, MEMBERS_MAX
 from quorate.base.ranges import Body, Count, Reason, Text
 
 FailureKind = Literal["caller", "wrong type", "unavailable", "overloaded", "unknown", "stale"]
+
+
+class Code(Enum):
+    """The failures that code acts on. Nodes send only a message, so each value is that message, and must not change."""
+
+    BUCKET_REPLACED = "the bucket has just been deleted or replaced"
+    KEY_CHANGED = "the key has changed while the command ran; repeat the command"
+    KEEPS_CHANGING = "other clients keep changing the data; nothing was taken"
+    LOCK_EXPIRED = "another command has taken the key's turn, and nothing was written; repeat the command"
+    NO_OBSERVED_RESETS = "the bucket or the feature level has changed since the key was read"
+    OTHER_SEGMENT = "the key to begin after is in another segment"
+    PREPARING = "nothing was done yet: this write needs a pass over the whole collection; repeat it"
+    TAKEN_BY_ANOTHER = "another client has taken the data first; nothing was taken"
+
+
+_CODES: Final = {code.value: code for code in Code}
 
 
 class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
@@ -26,3 +43,8 @@ class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
     retry_after_ms: Count = 0
     taken: Annotated[tuple[Body, ...], Meta(max_length=2 * CHANGES_MAX)] = ()
     """What a pop or GETDEL may have removed. Only the client's node sets it (`node.leases.origin_nodes`)."""
+
+    @property
+    def code(self) -> Code | None:
+        """The failure's code, if it has one. Branch on this, never on `message`."""
+        return _CODES.get(self.message)

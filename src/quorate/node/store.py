@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.ranges import Bucket, Count, Key, Small, WaitMs
 from quorate.dynamo.quorum.requests import (
@@ -151,9 +151,9 @@ class ExpiryResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """False: the request's conditions are not met, and nothing was changed."""
 
 
-KEEPS_CHANGING: Final = Failure("overloaded", "other clients keep changing the data; nothing was taken", [], 10)
-TAKEN_BY_ANOTHER: Final = Failure("overloaded", "another client has taken the data first; nothing was taken", [], 10)
-OTHER_SEGMENT: Final = "the key to begin after is in another segment"
+KEEPS_CHANGING: Final = Failure("overloaded", Code.KEEPS_CHANGING.value, [], 10)
+TAKEN_BY_ANOTHER: Final = Failure("overloaded", Code.TAKEN_BY_ANOTHER.value, [], 10)
+OTHER_SEGMENT: Final = Code.OTHER_SEGMENT.value
 
 
 class KeysRequest(msgspec.Struct, frozen=True):
