@@ -12,13 +12,14 @@ from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.base.options import NodeOptions
 from quorate.dynamo.gossip.silence import SILENT_MS
 from quorate.dynamo.quorum.messages import HintedWrite, Write, WriteReply
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import default_properties
 from quorate.dynamo.ring.transition import Stage
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.requests import AGED_TURNS, TICK_MS
 from quorate.node.consensus.register_types import Ballot
 from quorate.node.membership.messages import Candidacy, StandingAsk, StandingReply
+from quorate.node.requests import PutRequest
 from quorate.node.store import Admin, MembershipChange
 from tests.guarantees.support.links import ABOUT_RINGS
 from tests.unit.membership_cluster import KEYS, MembershipCluster

@@ -23,12 +23,13 @@ from quorate.api.logins import FAILURE_MS, FREE_FAILURES
 from quorate.api.resp.server import RespServer
 from quorate.base.errors import PeerError
 from quorate.base.members import Member
-from quorate.dynamo.quorum.messages import ForwardGet, ForwardPut
-from quorate.dynamo.quorum.requests import GetRequest, PutRequest
+from quorate.dynamo.quorum.messages import ForwardGet
+from quorate.dynamo.quorum.requests import GetRequest
 from quorate.net.codec import encode_messages
 from quorate.net.handshake import CANDIDATE, Credentials, Handshake, HandshakeRefused, Identity, RefusalCode, Role
 from quorate.node.membership.messages import Candidacy
 from quorate.node.membership.metadata import of_value
+from quorate.node.requests import ForwardPut, PutRequest
 from quorate.server.directory.data_directory import DataDirectory
 from quorate.server.directory.private_files import OTHERS
 from tests.conftest import Cluster as RealCluster

@@ -15,7 +15,6 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import key_hash, storage_key
 from quorate.base.steps import finished
 from quorate.dynamo.quorum.messages import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.quorum.second_round import told
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
@@ -32,6 +31,7 @@ from quorate.node.pages.conflicts import Contest, contest_if_paged, telling
 from quorate.node.pages.partial_records import RecordWrite
 from quorate.node.pages.replica.paged_puts import PagedPuts
 from quorate.node.pages.selections import LongSelection
+from quorate.node.requests import PutRequest
 from quorate.node.store import got
 from quorate.node.versions.write_rules import Rules
 from tests.property.paged_records import FANOUT, replicas, writes

@@ -15,11 +15,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.base.keyspace import key_hash, storage_key
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, Dot, Record, check, decode_record
 from quorate.dynamo.versions.records import RecordStore
 from quorate.dynamo.versions.version_vectors import covers
+from quorate.node.requests import PutRequest
 from quorate.node.versions.contexts import context_of
 from quorate.node.versions.new_versions import NodeVersions
 from tests.property.causal_graph import NOTHING, CausalGraph, Event, History

@@ -6,8 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.base.limits import CONTENT_TYPE_BYTES_MAX, CONTEXT_ENTRIES_MAX, KEY_BYTES_MAX
-from quorate.dynamo.quorum.messages import ForwardPut, ForwardReply, HintedWrite, Write
-from quorate.dynamo.quorum.requests import GetResult, PutRequest
+from quorate.dynamo.quorum.messages import ForwardReply, HintedWrite, Write
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.record import Context, Sibling
 from quorate.net.codec import encode_messages
@@ -16,6 +16,7 @@ from quorate.node.consensus.messages import RegisterAccept, RegisterAsk, Registe
 from quorate.node.consensus.register_types import Ballot
 from quorate.node.crdt.messages import PartialWrite
 from quorate.node.messages import CODEC
+from quorate.node.requests import ForwardPut, PutRequest
 from tests.sampling import examples
 
 MOST = (1 << 64) - 1

@@ -9,8 +9,9 @@ from hypothesis import strategies as st
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.ports import Engine, Space
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.node import Node
+from quorate.node.requests import PutRequest
 from quorate.storage.commit_queue import CommitQueue
 from quorate_testing.sim.disk import Disk, Operation, SimEngine
 from quorate_testing.sim.faults import DISK_ERROR, DISK_FULL, READ_ONLY

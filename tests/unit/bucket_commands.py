@@ -9,8 +9,8 @@ from typing import Any
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
+from quorate.node.requests import PutRequest
 from quorate.node.restore.merged_records import merged_records
 from quorate.node.store import Admin, RestoredRecord
 from quorate.storage.envelope import unpack

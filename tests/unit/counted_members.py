@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.net.messages import PeerMessage
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import SORTED_SET, score_of
+from quorate.node.requests import PutRequest
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.paged_cluster import client
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Record, decode_record
 from quorate.node.crdt.changes import ADD, ASSIGN, REMOVE, Change
 from quorate.node.crdt.elements import COUNTER, HASH, SET, values
+from quorate.node.requests import PutRequest
 from tests.unit.small_cluster import SmallCluster
 
 TIMEOUT_MS = 1_000

@@ -16,7 +16,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, canonical_name
 from quorate.base.limits import CLOCK_SKEW_MAX_MS, GRACE_DEFAULT_MS
 from quorate.base.members import Member
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketTable
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Context, Record
@@ -25,6 +25,7 @@ from quorate.node.crdt.writes import ElementWrite
 from quorate.node.expiry.strings import change_expiry
 from quorate.node.indexes.queries import IndexesDocument
 from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
+from quorate.node.requests import PutRequest
 from quorate.node.restore.merged_backups import Source
 from quorate.node.store import (
     NO_REMEDY,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from quorate.dynamo.quorum.requests import GetResult, PutRequest
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
 from quorate.net.messages import PeerMessage
@@ -14,6 +14,7 @@ from quorate.node.consensus.register_store import RegisterStore
 from quorate.node.consensus.register_types import Ballot
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import COUNTER
+from quorate.node.requests import PutRequest
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster

@@ -16,7 +16,7 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.members import Departed, Member
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketTable, copies_for, table_with
 from quorate.dynamo.ring.transition import StagedRing, staged
 from quorate.dynamo.ring.view import BucketView
@@ -29,6 +29,7 @@ from quorate.node.membership.plans.succession import hosts_of
 from quorate.node.membership.secrets import ClusterSecret
 from quorate.node.messages import CODEC
 from quorate.node.node import Node
+from quorate.node.requests import PutRequest
 from quorate.node.versions.write_rules import EXPIRED_KEPT_MS
 from quorate.storage.envelope import unpack
 from tests.unit.small_machine import DictEngine, Ports, World

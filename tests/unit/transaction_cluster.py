@@ -8,8 +8,8 @@ from typing import Any
 
 from hiredis import ReplyError
 
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.node.requests import PutRequest
 from quorate.node.transactions.intent_types import Pending
 from tests.unit.cluster_client import server_of
 from tests.unit.membership_cluster import MembershipCluster

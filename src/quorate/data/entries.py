@@ -17,7 +17,7 @@ from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.ttls import string_put
 from quorate.data.types import elements, generic
 from quorate.data.types.streams.stored import ID_MAX, Stream, id_text, parse_id
-from quorate.dynamo.quorum.requests import GetResult, PutRequest
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.record import Context
 from quorate.dynamo.versions.record_types import VersionVector
 from quorate.node.crdt.changes import (
@@ -35,6 +35,7 @@ from quorate.node.crdt.changes import (
 )
 from quorate.node.crdt.elements import COUNTER, HYPERLOGLOG, LIST, SORTED_SET, STREAM, score_of, value_of, values
 from quorate.node.pages.members import Members
+from quorate.node.requests import PutRequest
 from quorate.storage.element_types import ElementValue
 
 

@@ -24,11 +24,12 @@ from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.data.keys import Key, require_lasting_kind, require_writable
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically_if_possible
-from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.node.crdt import seen
 from quorate.node.crdt.changes import LOCK_SOURCE, LOCK_TARGET, RELEASE, REMOVE_SEEN, WITHDRAW, Change
 from quorate.node.crdt.elements import COUNTER, assigned_again
 from quorate.node.pages.adoption import HAS_CHANGED, Adoption
+from quorate.node.requests import PutRequest
 from quorate.storage.element_types import Elements
 
 T = TypeVar("T")

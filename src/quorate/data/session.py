@@ -27,12 +27,13 @@ from quorate.data.failures import Failed as Failed  # noqa: PLC0414
 from quorate.data.keys import Key, require_streams
 from quorate.data.rights import Need, require
 from quorate.data.transactions.workspace import Workspace
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.crdt.changes import NO_RESETS, REMOVE, writes_stream
 from quorate.node.pages.selections import BEING_SELECTED
+from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore, MovedCopy
 from quorate.node.users.users import EVERYTHING, Account
 

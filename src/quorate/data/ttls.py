@@ -10,10 +10,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.data.keys import Key
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.dotted_version_vectors import own_expiry_ms
 from quorate.dynamo.versions.record import Context, Sibling
+from quorate.node.requests import PutRequest
 
 NEVER: Final = 0
 BUCKET: Final = -1

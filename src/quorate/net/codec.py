@@ -36,7 +36,10 @@ class Codec:
     """Decodes and weighs the messages that are defined in `modules`: all subclasses of `PeerMessage` with a tag."""
 
     def __init__(self, *modules: ModuleType) -> None:
-        kinds: list[Any] = [kind for module in modules for kind in vars(module).values() if _is_message(kind)]
+        found: list[Any] = [kind for module in modules for kind in vars(module).values() if _is_message(kind)]
+        # A subclass that keeps the tag of a message adds fields to it, and takes its place.
+        replaced = [kind.__base__ for kind in found if _tag_of(kind) == _tag_of(kind.__base__)]
+        kinds = [kind for kind in found if kind not in replaced]
         self.union: Any = reduce(or_, kinds)
         """The union of the message types."""
         self._decode = _list_decoder(self.union)
@@ -87,3 +90,7 @@ def _is_message(kind: Any) -> bool:
 def _list_decoder(element: Any) -> Callable[[Any], Any]:
     bounded: Any = Annotated[GenericAlias(list, element), msgspec.Meta(max_length=MESSAGES_MAX)]
     return msgspec.msgpack.Decoder(bounded).decode
+
+
+def _tag_of(kind: Any) -> object:
+    return kind.__struct_config__.tag

@@ -12,12 +12,13 @@ from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.quorum.requests import GetRequest, PutReply, PutRequest
+from quorate.dynamo.quorum.requests import GetRequest, PutReply
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
 from quorate.node.crdt.key_queues import KeyQueues
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.regions.replication import CrossRegionReplication
+from quorate.node.requests import PutRequest
 from quorate.node.restore.write_holds import WriteHolds
 from quorate.node.retries.late_attempts import LateAttempts
 from quorate.node.storage import NodeStorage

@@ -9,6 +9,7 @@ from quorate.dynamo.gossip import messages as gossip
 from quorate.dynamo.quorum import messages as quorum
 from quorate.dynamo.repair import messages as repair
 from quorate.net.codec import Codec
+from quorate.node import requests
 from quorate.node.batches import messages as batches
 from quorate.node.buckets import messages as buckets
 from quorate.node.consensus import messages as consensus
@@ -31,6 +32,7 @@ CODEC: Final = Codec(
     gossip,
     quorum,
     repair,
+    requests,
     batches,
     buckets,
     consensus,

@@ -26,12 +26,10 @@ from quorate.dynamo.gossip.health import Health
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.handoff import Handoff
-from quorate.dynamo.quorum.get_operation import GetReply
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import (
     Conflict,
     ForwardGet,
-    ForwardPut,
     ForwardReply,
     HintedRead,
     HintedWrite,
@@ -41,7 +39,7 @@ from quorate.dynamo.quorum.messages import (
     WriteReply,
 )
 from quorate.dynamo.quorum.replica import Replica
-from quorate.dynamo.quorum.requests import GetRequest, PutReply, PutRequest
+from quorate.dynamo.quorum.requests import GetReply, GetRequest, PutReply
 from quorate.dynamo.repair.anti_entropy import AntiEntropy
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.repair.exchange_responder import ExchangeResponder
@@ -99,6 +97,7 @@ from quorate.node.reports.messages import StatusReply, StatusRequest
 from quorate.node.reports.readiness import Readiness
 from quorate.node.reports.repair_on_demand import Repair
 from quorate.node.reports.staleness.service import Staleness
+from quorate.node.requests import ForwardPut, PutRequest
 from quorate.node.restore.block_writes import BlockWrites
 from quorate.node.restore.restoring import Restoring
 from quorate.node.router import Router

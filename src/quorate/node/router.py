@@ -26,12 +26,12 @@ from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.forward import ForwardOperation
-from quorate.dynamo.quorum.get_operation import GetOperation, GetReply
+from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.dynamo.quorum.put_operation import WITHOUT_CONFLICTS, PutOperation
 from quorate.dynamo.quorum.put_plan import PutPlan, plan_put
-from quorate.dynamo.quorum.requests import GetRequest, PutReply, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetReply, GetRequest, PutReply, PutResult
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
@@ -69,6 +69,7 @@ from quorate.node.pages.replica.incremental_writes import select
 from quorate.node.pages.replica.paged_puts import PagedPuts
 from quorate.node.pages.selections import LongSelection
 from quorate.node.regions.messages import FarWrite
+from quorate.node.requests import PutRequest
 from quorate.node.retries import ended_retries, repeat_reads, repeats
 from quorate.node.retries.retention import has_long_list
 from quorate.node.storage import NodeStorage

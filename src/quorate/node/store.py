@@ -16,13 +16,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.ranges import Bucket, Count, Key, Small, WaitMs
-from quorate.dynamo.quorum.requests import (
-    Collection,
-    GetRequest,
-    GetResult,
-    PutRequest,
-    PutResult,
-)
+from quorate.dynamo.quorum.requests import Collection, GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.record import Context, Element, Record, Sibling
@@ -55,6 +49,7 @@ from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
 from quorate.node.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.node.reports.key_counts import CountRequest
+from quorate.node.requests import PutRequest
 from quorate.node.restore.merged_backups import Source
 from quorate.node.transactions.protocol import Transactions
 from quorate.node.users.users import PasswordHash, UserChange

@@ -12,7 +12,7 @@ from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.node_ports import Ports
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketTable, copies_for
 from quorate.dynamo.ring.transition import staged
 from quorate.node.membership.create import create_ring
@@ -21,6 +21,7 @@ from quorate.node.node import Node
 from quorate.node.reports.activity import NodeHistory
 from quorate.node.reports.activity_survey import ActivityReports
 from quorate.node.reports.command_log import CommandLog
+from quorate.node.requests import PutRequest
 from quorate_testing.fuzz.faults import Faults
 from quorate_testing.sim.clocks import MachineClock
 from quorate_testing.sim.disk import Disk

@@ -17,11 +17,12 @@ import msgspec
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Record
 from quorate.node import store
 from quorate.node.crdt.changes import ADD, ADDED, ASSIGN, CLEAR, REMOVE, Change
 from quorate.node.crdt.elements import COUNTER, HASH, SET, elements_of_type, values
+from quorate.node.requests import PutRequest
 from quorate.node.store import KeysRequest
 from quorate_testing.sim.history import History, Violation
 from quorate_testing.sim.pages import with_all_elements

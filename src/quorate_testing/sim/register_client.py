@@ -17,11 +17,12 @@ from typing import TYPE_CHECKING, Final, Protocol
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.node.crdt import changes
 from quorate.node.crdt.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED, Change
 from quorate.node.crdt.elements import COUNTER
+from quorate.node.requests import PutRequest
 from quorate_testing.sim.history import FAILED, OK, UNKNOWN, Violation
 from quorate_testing.sim.random_streams import SeededRng
 from quorate_testing.sim.registers.history import (

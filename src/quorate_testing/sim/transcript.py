@@ -18,9 +18,10 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.base.ports import Space
 from quorate.dynamo.hints.hint import split_hint_key
-from quorate.dynamo.quorum.requests import GetRequest, PutRequest
+from quorate.dynamo.quorum.requests import GetRequest
 from quorate.net.messages import PeerMessage
 from quorate.node.messages import CODEC
+from quorate.node.requests import PutRequest
 from quorate_testing.sim.bucket_generations.run import BucketSimulation
 from quorate_testing.sim.mixed.run import MixedSimulation
 from quorate_testing.sim.mutants.registry import planted

@@ -15,7 +15,7 @@ import msgspec
 from quorate.base.errors import QuorateError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Context, Sibling, VersionVector
 from quorate.net.messages import PeerMessage, Status
@@ -43,6 +43,7 @@ from quorate.node.crdt.changes import (
     WITHDRAW,
     Change,
 )
+from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
 
 FIELD_LENGTH_MAX = 60

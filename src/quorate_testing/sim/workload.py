@@ -17,10 +17,11 @@ import msgspec
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
-from quorate.dynamo.quorum.requests import GetRequest, PutRequest
+from quorate.dynamo.quorum.requests import GetRequest
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import Dot, VersionVector
 from quorate.dynamo.versions.version_vectors import join
+from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest, KeysRequest
 from quorate_testing.sim.availability import Availability
 from quorate_testing.sim.client import Client, Request, Result

@@ -14,10 +14,11 @@ import pytest
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
 from quorate.base.ports import Space, Witness
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.actor import EpochCounter, member_of
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context, encode_record
 from quorate.node.peers.known_incarnations import INCARNATIONS_KEY
+from quorate.node.requests import PutRequest
 from quorate.node.store import Admin
 from quorate.node.versions.algebra import live_siblings
 from quorate.storage.envelope import digest_of, pack, unpack

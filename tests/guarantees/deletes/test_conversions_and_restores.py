@@ -14,7 +14,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import PAGES_KEPT_MS, PAGES_STAGED_MS
 from quorate.cli.recovery.merged_buckets import Sources
 from quorate.cli.recovery.write_hold import buckets_to_hold
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, decode_record, encode_record
 from quorate.net.messages import PeerMessage
@@ -24,6 +24,7 @@ from quorate.node.crdt.elements import COUNTER
 from quorate.node.expiry.strings import with_own_expiry
 from quorate.node.pages.layout import is_paged, roots_of
 from quorate.node.pages.page_set import children_in
+from quorate.node.requests import PutRequest
 from quorate.node.restore.merged_backups import Source
 from quorate.node.restore.merged_records import merged_records
 from quorate.node.store import Admin, ExpiryRequest, RestoredRecord

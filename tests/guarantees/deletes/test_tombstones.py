@@ -18,10 +18,11 @@ from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.hints.handoff import HINT_TIMEOUT_MS
 from quorate.dynamo.quorum.messages import Write, WriteReply
-from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.repair.messages import LeafKeysReply
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import PeerMessage, Status
+from quorate.node.requests import PutRequest
 from quorate.node.store import Admin, MembershipChange
 from quorate.node.tombstones.messages import Collect
 from quorate.node.versions.algebra import live_siblings

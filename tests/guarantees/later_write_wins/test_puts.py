@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor, member_of
 from quorate.dynamo.versions.record import (
@@ -24,6 +24,7 @@ from quorate.dynamo.versions.record import (
     encode_record,
 )
 from quorate.net.messages import PeerMessage
+from quorate.node.requests import PutRequest
 from quorate.node.versions.algebra import resolve_last_write_wins, sync, update
 from quorate.node.versions.contexts import context_of
 from tests.guarantees.support.clusters import Client, configure, read_and_delete

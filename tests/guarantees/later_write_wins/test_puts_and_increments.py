@@ -10,11 +10,12 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.base.limits import ENDED_MAX
 from quorate.dynamo.quorum.messages import Conflict
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.batches.messages import WriteBatch
 from quorate.node.crdt.changes import ADD, REMOVE, Change
 from quorate.node.crdt.elements import HASH
 from quorate.node.crdt.messages import ReadAfterPuts
+from quorate.node.requests import PutRequest
 from tests.guarantees.support.clusters import third_of
 from tests.guarantees.support.commands import adding, always_writable, shown
 from tests.guarantees.support.links import SlowLinks

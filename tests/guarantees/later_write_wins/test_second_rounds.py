@@ -10,12 +10,13 @@ from typing import Any
 import pytest
 
 from quorate.base.limits import ENDED_MAX, READ_OPERATIONS_MIN
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Record, Sibling
 from quorate.node.crdt.changes import ASSIGN, Change
 from quorate.node.crdt.elements import value_elements
 from quorate.node.crdt.missed_writes import FirstEvent, replies_of
 from quorate.node.crdt.writes import ElementWrite
+from quorate.node.requests import PutRequest
 from quorate.node.retries.attempts import latest_of, name_of_operation
 from quorate.node.versions.algebra import live_siblings, resolve_last_write_wins, sync
 from quorate.node.versions.write_rules import Rules

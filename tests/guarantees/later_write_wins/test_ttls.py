@@ -11,10 +11,11 @@ import pytest
 from quorate.data.session import Session
 from quorate.data.types import counters
 from quorate.dynamo.quorum.messages import Write
-from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.node.expiry.strings import with_own_expiry
+from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest, ExpiryResult
 from quorate.node.tombstones.rules import collected
 from quorate.node.versions.algebra import live_siblings

@@ -9,11 +9,12 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import Write
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.dynamo.versions.version_vectors import descends, end_of_block
+from quorate.node.requests import PutRequest
 from quorate.node.store import Admin, MembershipChange
 from tests.guarantees.support.clusters import configure
 from tests.guarantees.support.commands import always_writable

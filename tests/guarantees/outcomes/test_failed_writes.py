@@ -9,9 +9,10 @@ import pytest
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.data.session import Session as DataSession
-from quorate.dynamo.quorum.messages import ForwardPut, ForwardReply
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.messages import ForwardReply
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.node.consensus.expiry import change_register_expiry
+from quorate.node.requests import ForwardPut, PutRequest
 from quorate.node.store import ExpiryRequest
 from tests.planted_bugs import caught
 from tests.unit.redis_cluster import TaggedCluster

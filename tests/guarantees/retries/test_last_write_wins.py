@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.versions.record import Sibling, decode_record
+from quorate.node.requests import PutRequest
 from quorate.node.tombstones.rules import collected
 from quorate.node.versions.losers import is_loser
 from tests.guarantees.support.clusters import isolate, record_at, third_of

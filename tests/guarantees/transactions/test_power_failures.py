@@ -10,8 +10,8 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.base.keyspace import split_name
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.consensus.registers import pending_in
+from quorate.node.requests import PutRequest
 from quorate.node.transactions.commit_records import FORGET_AFTER_MS
 from quorate.node.transactions.intent_types import Pending
 from quorate.node.transactions.protocol import APPLY, COMMIT

@@ -13,14 +13,15 @@ from quorate.base.keyspace import storage_key
 from quorate.base.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX, ENDED_MAX, SIBLINGS_MAX
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.quorum.get_operation import result_of
-from quorate.dynamo.quorum.messages import Conflict, ForwardPut, ForwardReply, Write
-from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.messages import Conflict, ForwardReply, Write
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, Context, Record, Sibling, decode_record, encode_record
 from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
 from quorate.node.crdt import seen
 from quorate.node.crdt.elements import COUNTER
+from quorate.node.requests import ForwardPut, PutRequest
 from quorate.node.store import Admin, KeysRequest, MembershipChange, written_context
 from quorate.node.versions.algebra import sync, update
 from quorate.node.versions.context_tokens import decode_context, encode_context

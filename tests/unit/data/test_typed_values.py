@@ -15,10 +15,11 @@ from quorate.base.errors import CallerError
 from quorate.base.hyperloglog import REGISTERS, registers_of
 from quorate.client.wire.collection_commands import MapCommands
 from quorate.data.typed.typed_values import MEDIA_TYPES, siblings_of, typed_put
-from quorate.dynamo.quorum.requests import Collection, GetResult, PutRequest
+from quorate.dynamo.quorum.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.crdt.changes import ASSIGN, CLEAR, Change
 from quorate.node.crdt.elements import EXPIRY, HASH, HYPERLOGLOG, SET, SORTED_SET, assigned_again, score_of
+from quorate.node.requests import PutRequest
 from quorate.storage.element_types import Element
 from tests.sampling import examples
 

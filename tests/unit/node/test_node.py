@@ -291,7 +291,7 @@ def test_a_synced_bucket_acknowledges_only_after_the_disk_did() -> None:
     cluster.world.run(100)
     held = cluster.engines[2].held_syncs = []
     replies: list[object] = []
-    from quorate.dynamo.quorum.requests import PutRequest
+    from quorate.node.requests import PutRequest
 
     cluster.nodes[1].put(PutRequest(b"b", b"k", b"v"), replies.append)
     cluster.world.run(100)

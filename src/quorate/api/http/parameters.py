@@ -33,9 +33,9 @@ from quorate.base.limits import (
     REQUEST_TIMEOUT_MAX_MS,
 )
 from quorate.data.keys import check_element_name
-from quorate.dynamo.quorum.requests import AGE_MAX_MS
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.node.reports.local_control import ACTIONS
+from quorate.node.requests import AGE_MAX_MS
 from quorate.node.versions.context_tokens import decode_context
 
 Place = Literal["path", "query", "header"]

@@ -16,8 +16,9 @@ from quorate.api.resp.pipeline import PendingReply
 from quorate.base.failure import Failure
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.pages.selections import BEING_SELECTED
+from quorate.node.requests import PutRequest
 
 
 class Call(Session):

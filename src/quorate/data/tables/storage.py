@@ -17,7 +17,8 @@ from quorate.data.tables.limits import LONG_JSON_BYTES
 from quorate.data.tables.table import JSON_TYPE
 from quorate.data.tables.values import Item
 from quorate.data.transactions.runner import atomically
-from quorate.dynamo.quorum.requests import GetResult, PutRequest
+from quorate.dynamo.quorum.requests import GetResult
+from quorate.node.requests import PutRequest
 
 T = TypeVar("T")
 

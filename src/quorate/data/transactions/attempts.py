@@ -19,8 +19,9 @@ from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.doubts import Doubt
-from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Context
+from quorate.node.requests import PutRequest
 from quorate.node.transactions.intent_types import Step
 from quorate.node.transactions.protocol import WRITE, CommitRequest, CommitResult, primary_of
 

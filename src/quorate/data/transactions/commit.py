@@ -14,9 +14,10 @@ from quorate.data.keys import Key
 from quorate.data.session import Failed
 from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.workspace import Workspace
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.versions.record import Context
+from quorate.node.requests import PutRequest
 from quorate.node.transactions.protocol import CommitResult
 
 

@@ -15,8 +15,9 @@ from typing import Final
 from quorate.base.failure import Failure
 from quorate.data.database import Database
 from quorate.data.session import Session
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.consensus import completions
+from quorate.node.requests import PutRequest
 
 _ASK_AFTER_MS: Final = 100
 _ASK_AFTER_MS_MAX: Final = 1_000

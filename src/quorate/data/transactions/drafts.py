@@ -18,7 +18,7 @@ from quorate.base.steps import Divided
 from quorate.data.keys import Key
 from quorate.data.transactions.element_list import ElementList
 from quorate.data.ttls import BUCKET, expiry_after, string_put
-from quorate.dynamo.quorum.requests import GetResult, PutRequest
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.record import Element, Elements, Record
 from quorate.node.crdt.changes import ADOPT, ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
 from quorate.node.crdt.elements import COUNTER, EXPIRY, assigned_again
@@ -26,6 +26,7 @@ from quorate.node.expiry.key_epochs import lives
 from quorate.node.pages.layout import ELEMENT_BYTES, size_of
 from quorate.node.pages.members import TOO_MUCH, Members, PagedMembers
 from quorate.node.pages.page_set import PageSet
+from quorate.node.requests import PutRequest
 from quorate.node.store import got
 
 _READ_PER_STEP: Final = 2_048

@@ -13,10 +13,10 @@ from operator import attrgetter
 from typing import Final
 
 from quorate.base.limits import ELEMENTS_BYTES_MAX, ELEMENTS_MAX
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.record import Element, Elements, Record
 from quorate.node.crdt.changes import CLEAR, EXCHANGE, Change
 from quorate.node.crdt.elements import EXPIRY, elements_of, value_elements
+from quorate.node.requests import PutRequest
 
 ELEMENTS_MIN: Final = 32
 """A collection with fewer elements is cheaper to copy than to edit in place."""

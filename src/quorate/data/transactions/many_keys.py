@@ -25,9 +25,10 @@ from quorate.data.keys import Key, is_same_version, require_lasting_kind, requir
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.attempts import CONTENDED, Attempts
-from quorate.dynamo.quorum.requests import GetResult, PutRequest
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.record import Context
 from quorate.node.crdt.changes import DELETE, IF_UNCHANGED
+from quorate.node.requests import PutRequest
 from quorate.node.users.users import EVERYTHING
 
 T = TypeVar("T")

@@ -20,8 +20,9 @@ from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.commit import commit
 from quorate.data.transactions.doubts import Doubt
 from quorate.data.transactions.workspace import Fetched, Workspace
-from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Context
+from quorate.node.requests import PutRequest
 from quorate.node.transactions.protocol import CommitResult
 from quorate.node.users.users import EVERYTHING
 

@@ -21,7 +21,7 @@ from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.transactions.drafts import Draft, put_of, recorded
 from quorate.data.transactions.element_list import ELEMENTS_MIN, ElementList, edited_names, fits_unpaged
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
@@ -36,6 +36,7 @@ from quorate.node.pages.long_edits import built_in_steps
 from quorate.node.pages.long_writes import rehearsing
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
+from quorate.node.requests import PutRequest
 from quorate.node.store import (
     ExpiryRequest,
     ExpiryResult,

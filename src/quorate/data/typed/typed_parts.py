@@ -28,12 +28,13 @@ from quorate.data.typed.typed_values import as_typed_put, is_typed, siblings_of
 from quorate.data.types import elements as collections
 from quorate.data.types.elements import WRONG_TYPE
 from quorate.data.types.streams.stored import ENTRIES, HEAD
-from quorate.dynamo.quorum.requests import GetResult, PutRequest
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.record import Context, Element, Elements, Sibling
 from quorate.node.crdt.changes import CONTINUED, NOT_CONTINUED, Change, only_if_continued
 from quorate.node.crdt.elements import EXPIRY, LIST, STREAM
 from quorate.node.pages import layout
 from quorate.node.pages.members import Members
+from quorate.node.requests import PutRequest
 from quorate.node.retries.operations import FOREIGN_CONTEXT, FORGOTTEN
 
 _PART_MEMBERS: Final = 4_096

@@ -25,11 +25,12 @@ from quorate.data.failures import Failed
 from quorate.data.session import Session
 from quorate.data.typed.typed_values import as_sibling, as_typed_put
 from quorate.data.types.streams.stored import HEAD
-from quorate.dynamo.quorum.requests import FIRST_ATTEMPT, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Context, Elements
 from quorate.node.crdt.changes import IF_UNCHANGED
+from quorate.node.requests import FIRST_ATTEMPT, PutRequest
 from quorate.node.retries.operations import AGE_ASSUMED, FORGOTTEN, age_of
 
 _EXPIRY_SLACK_MS: Final = 5_000

@@ -25,7 +25,7 @@ from quorate.data.keys import STREAMS_NEED, check_element_name
 from quorate.data.ttls import expiry_after
 from quorate.data.typed import long_json
 from quorate.data.types.streams import documents as streams
-from quorate.dynamo.quorum.requests import Collection, GetResult, PutRequest
+from quorate.dynamo.quorum.requests import Collection, GetResult
 from quorate.dynamo.ring.buckets import needs_serialised
 from quorate.dynamo.versions.record import Sibling
 from quorate.node.crdt.changes import ASSIGN, CLEAR, IF_UNCHANGED, Change
@@ -42,6 +42,7 @@ from quorate.node.crdt.elements import (
     value_of,
     values,
 )
+from quorate.node.requests import PutRequest
 from quorate.storage.element_types import Elements, ElementValue
 
 MEDIA_TYPES: Final = {

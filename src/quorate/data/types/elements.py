@@ -26,11 +26,12 @@ from quorate.data.keys import Key, check_element_name
 from quorate.data.session import Failed, Session, size_of
 from quorate.data.transactions import many_keys
 from quorate.data.ttls import BUCKET
-from quorate.dynamo.quorum.requests import GetResult, PutRequest
-from quorate.node.crdt.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change, Outcome, Outcomes
+from quorate.dynamo.quorum.requests import GetResult, Outcome, Outcomes
+from quorate.node.crdt.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change
 from quorate.node.crdt.elements import COUNTER, EXPIRY, value_of, values
 from quorate.node.pages import layout
 from quorate.node.pages.members import TOO_MUCH, Members, PagedMembers
+from quorate.node.requests import PutRequest
 from quorate.storage.element_types import Elements, ElementValue
 
 T = TypeVar("T")

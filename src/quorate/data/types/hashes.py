@@ -11,9 +11,9 @@ from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Session
 from quorate.data.ttls import BUCKET
 from quorate.data.types import elements
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.crdt.changes import ADDED, ASSIGN, IF_ABSENT, Change
 from quorate.node.crdt.elements import HASH, value_of, values
+from quorate.node.requests import PutRequest
 from quorate.storage.element_types import Elements
 
 

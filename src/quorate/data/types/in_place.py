@@ -26,7 +26,7 @@ from quorate.data.session import Failed, Session
 from quorate.data.transactions.attempts import CONTENDED
 from quorate.data.ttls import BUCKET
 from quorate.data.types import elements
-from quorate.dynamo.quorum.requests import GetResult, PutRequest
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.record_types import VersionVector
 from quorate.node.crdt import seen
 from quorate.node.crdt.changes import (
@@ -43,6 +43,7 @@ from quorate.node.crdt.changes import (
 from quorate.node.crdt.elements import EXPIRY
 from quorate.node.leases.lease_table import LOCK_LAPSED, needs_lease
 from quorate.node.pages.adoption import HAS_CHANGED, Adoption
+from quorate.node.requests import PutRequest
 from quorate.storage.element_types import Elements
 
 _ATTEMPTS_MIN: Final = 3

@@ -23,11 +23,11 @@ from quorate.data.rights import Need, require
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically, read_modify_write
 from quorate.data.types import elements
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.record import Element, Elements
 from quorate.node.crdt.changes import ASSIGN, REMOVE, Change
 from quorate.node.crdt.elements import LIST, LIST_MIDDLE, values
 from quorate.node.pages.members import Members
+from quorate.node.requests import PutRequest
 
 T = TypeVar("T")
 LISTS_NEED: Final = ("lists need", "their elements need one order on all nodes")

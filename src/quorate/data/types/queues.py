@@ -24,11 +24,12 @@ from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import WatchedKeyChanged, atomically, atomically_if_possible
 from quorate.data.ttls import BUCKET
 from quorate.data.types import elements, expiry, lists, sets, sorted_sets
-from quorate.dynamo.quorum.requests import GetResult, PutRequest
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.crdt.changes import ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.node.crdt.elements import EXPIRY, LIST, SET, SORTED_SET, score_of, value_of
+from quorate.node.requests import PutRequest
 from quorate.storage.element_types import Element, Elements
 
 _RETRY_MS: Final = 200

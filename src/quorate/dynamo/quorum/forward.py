@@ -21,10 +21,11 @@ import msgspec
 
 from quorate.base.errors import PeerError
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.messages import ForwardGet, ForwardPut, ForwardReply
-from quorate.dynamo.quorum.requests import FIRST_ATTEMPT, GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.view import Placement
 from quorate.node.leases.move_locks import first_region_ms, needs_one_coordinator
+from quorate.node.requests import FIRST_ATTEMPT, ForwardPut, PutRequest
 from quorate.node.transactions.protocol import RESERVE, is_ordinary
 
 if TYPE_CHECKING:

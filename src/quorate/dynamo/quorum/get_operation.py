@@ -14,7 +14,7 @@ The answer leaves before any repair. Repair sends the merged record and mints no
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, ClassVar, Final
 
 import msgspec
@@ -26,7 +26,7 @@ from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST, ASK_ANOTHER, DONE, FAIL, FETCH, WAIT, GetTally
 from quorate.dynamo.quorum.messages import HintedRead, Read, ReadReply, Write
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
-from quorate.dynamo.quorum.requests import GetRequest, GetResult
+from quorate.dynamo.quorum.requests import GetReply, GetRequest, GetResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, encode_record
 from quorate.dynamo.versions.record_types import TOMBSTONE
@@ -52,8 +52,6 @@ _ABSENT: Final = int(Status.ABSENT)
 _STALE_RING: Final = int(Status.STALE_RING)
 _NOT_READY: Final = int(Status.NOT_READY)
 NO_ROOM: Final = "requests of other clients take up all memory for large values on this node"
-
-GetReply = Callable[[GetResult | Failure], None]
 
 
 class _Unreadable(Exception):

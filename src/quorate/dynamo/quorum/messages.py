@@ -6,7 +6,6 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
-from quorate.base.errors import PeerError
 from quorate.base.failure import Failure
 from quorate.base.limits import CONTEXT_TOKEN_BYTES_MAX
 from quorate.base.ranges import (
@@ -18,12 +17,10 @@ from quorate.base.ranges import (
     Small,
     StorageKey,
 )
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PlainPutRequest, PutResult
 from quorate.dynamo.versions.record_types import Context
-from quorate.net.checks import Checks
 from quorate.net.codec import weigh_elements
 from quorate.net.messages import LIGHT_BYTES, NO_PREVIOUS, PeerMessage, PeerReply, PeerRequest
-from quorate.node.crdt.changes import are_possible
 
 FLAG_FSYNC: Final = 1
 FLAG_LAST_WRITE_WINS: Final = 2
@@ -107,18 +104,15 @@ class ForwardReply(PeerMessage, frozen=True, tag=7):
         return size_bytes if result.collection is None else size_bytes + weigh_elements(result.collection.elements)
 
 
-class ForwardPut(PeerRequest, frozen=True, tag=6):
-    request: PutRequest
+class ForwardPlainPut(PeerRequest, frozen=True, tag=6):
+    """Hands a client's put to a replica, which coordinates it."""
+
+    request: PlainPutRequest
 
     replies = (ForwardReply,)
 
     def weigh(self) -> int:
-        request = self.request
-        return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + len(request.value) + weigh_elements(request.changes)
-
-    def check(self, checks: Checks) -> None:
-        if not are_possible(self.request.changes):
-            raise PeerError("a peer forwarded changes of elements that no node makes")
+        return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + len(self.request.value)
 
 
 class ForwardGet(PeerRequest, frozen=True, tag=5):

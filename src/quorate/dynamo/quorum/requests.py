@@ -3,19 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Annotated, Final
+from typing import Annotated
 
 import msgspec
 from msgspec import Meta
 
 from quorate.base.failure import Failure
-from quorate.base.limits import CONTENT_TYPE_BYTES_MAX
-from quorate.base.ranges import Body, Bucket, Count, Hash, Key, Number, Small, WaitMs
+from quorate.base.limits import (
+    CHANGES_MAX,
+    CONTENT_TYPE_BYTES_MAX,
+)
+from quorate.base.ranges import Amount, Body, Bucket, Count, Hash, Key, Small, WaitMs
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.dotted_version_vectors import own_expiry_ms
-from quorate.dynamo.versions.record import BY_BUCKET, EXPIRY_CHANGED, VALUE, Context, Elements, Sibling
-from quorate.node.crdt.changes import ALWAYS, IF_UNCHANGED, Changes, Outcomes
-from quorate.node.transactions.intent_types import Step
+from quorate.dynamo.versions.record import (
+    VALUE,
+    Context,
+    Elements,
+    Sibling,
+)
 from quorate.storage.element_types import CONTEXT_MARKS_MAX, ObservedReset, Paged
 
 
@@ -28,89 +34,26 @@ class GetRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """0: the default of `limits.REQUEST_TIMEOUT_DEFAULT_MS`."""
 
 
-AGE_MAX_MS: Final = 1 << 40
-AGE_UNKNOWN: Final = -1
-FIRST_ATTEMPT: Final = -2
-"""The age of a write that is marked as repeated because repeats may follow much later."""
-
-
-class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Identifies a register write that a node forwards and may repeat (`node.consensus.completions`)."""
-
-    member: Number
-    incarnation: Count
-    number: Count
-    floor: Count
-    """The lowest number of this member's writes of the key that have no reply yet."""
-    ring_version: Count
-    """At the first attempt."""
-    attempt: Count = 0
-    """How many earlier attempts may have been done."""
-
-
-class OriginNode(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Identifies a pop or GETDEL at the node that its client has asked (`node.leases.origin_nodes`)."""
-
-    member: Number
-    incarnation: Count
-    number: Count
-
-
-class PutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A put, or with `delete` the write of a tombstone."""
+class PlainPutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The paper's put(key, context, object). With `delete`, it writes a tombstone."""
 
     bucket: Bucket
     key: Key
     value: Body = b""
     content_type: Annotated[str, Meta(max_length=CONTENT_TYPE_BYTES_MAX)] = ""
     context: Context | None = None
-    """What the writer has seen, which the put replaces. None: everything that is there. The empty context: nothing, so
-    the value stands beside what is there."""
+    """The versions that the writer has read, which the put replaces. With None, it replaces all versions. With an empty
+    context it replaces none, and becomes a sibling."""
     w: Small = 0
+    """The number of nodes that must acknowledge the put. 0 selects the bucket's `w`."""
     ttl_ms: Annotated[int, Meta(ge=-1, le=1000 * TTL_S_MAX)] = -1
-    """Lifetime of the value; -1: as the bucket says, 0: for ever."""
+    """-1 selects the bucket's TTL, and 0 means that the value never expires."""
     operation: Hash = 0
+    """A random id by which nodes recognise the client's retries of this put, or 0."""
     timeout_ms: WaitMs = 0
     delete: bool = False
     strict: bool = False
-    """No fallback replicas, whatever the bucket says."""
-    repeated: bool = False
-    """An earlier attempt at `operation` may have been stored somewhere."""
-    changes: Changes = ()
-    """If there are any, the put changes these elements (`node.crdt.changes`), and has no value and no operation."""
-    condition: Annotated[int, Meta(ge=ALWAYS, le=IF_UNCHANGED)] = ALWAYS
-    """`IF_ABSENT`, `IF_PRESENT`, or `IF_UNCHANGED` since the `context`. Only in a `conflicts=none` bucket."""
-    expiry_ms: Count = 0
-    """Unix milliseconds. If it is set, it takes the place of `ttl_ms`."""
-
-    def lifetime(self, bucket_ttl_ms: int, now_ms: int) -> tuple[int, int]:
-        """The `kind` and the `expiry_ms` of the value that it puts."""
-        if self.expiry_ms:
-            return VALUE, self.expiry_ms
-        ttl_ms = self.ttl_ms
-        if ttl_ms > 0:
-            return VALUE, now_ms + ttl_ms
-        if not ttl_ms:
-            return EXPIRY_CHANGED, 0
-        return BY_BUCKET, (now_ms + bucket_ttl_ms if bucket_ttl_ms else 0)
-
-    age_ms: Annotated[int, Meta(ge=FIRST_ATTEMPT, le=2 * AGE_MAX_MS)] = AGE_UNKNOWN
-    """If it is `repeated`: how long before the start of `timeout_ms` the first attempt was sent."""
-    delivery: Delivery | None = None
-    """Set by the node that forwards it."""
-    step: Step | None = None
-    """It belongs to a transaction (`node.transactions.protocol`)."""
-    keeps_expiry: bool = False
-    """With a context: the lifetime is the one that was read, and concurrent changes of it apply
-    (`node.expiry.kept_expiry`)."""
-    origin_node: OriginNode | None = None
-    """It must learn what the request takes before that is stored."""
-    is_requeue: bool = False
-    """It puts back a pop's elements. In an always-writable bucket this node makes their versions, so that a failure of
-    another node cannot lose them."""
-    lock_token: Count = 0
-    """The token of a claim (`node.leases.move_locks`). The coordinator refuses the `changes` if that claim has
-    lapsed."""
+    """True if only replicas count towards `w`, even if the bucket allows fallbacks."""
 
 
 class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -158,6 +101,11 @@ class GetResult(msgspec.Struct, array_like=True, frozen=True, tag=1, gc=False):
         return own_expiry_ms(value.kind, value.expiry_ms)
 
 
+Outcome = Amount | Body | None
+"""The result of one change."""
+Outcomes = Annotated[tuple[Outcome, ...], Meta(max_length=CHANGES_MAX)]
+
+
 class PutResult(msgspec.Struct, array_like=True, frozen=True, tag=2, gc=False):
     """W replicas have it. `context` covers the new value and what it has replaced."""
 
@@ -173,3 +121,6 @@ class PutResult(msgspec.Struct, array_like=True, frozen=True, tag=2, gc=False):
 
 
 PutReply = Callable[[PutResult | Failure], None]
+
+
+GetReply = Callable[[GetResult | Failure], None]

@@ -12,7 +12,7 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import key_hash
 from quorate.base.limits import SIBLINGS_MAX
 from quorate.base.ports import Clock
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.versions.actor import remembers, unobstructed, vouches
 from quorate.dynamo.versions.dotted_version_vectors import context_of, next_counter, update
 from quorate.dynamo.versions.epochs import Epochs
@@ -21,6 +21,7 @@ from quorate.dynamo.versions.record import TOMBSTONE, Actor, Context, Record, Si
 from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.version_vectors import descends, join
 from quorate.net.messages import NO_PREVIOUS
+from quorate.node.requests import PutRequest
 from quorate.node.retries.operations import FOREIGN_CONTEXT
 
 Coordinated = tuple[PutResult, bytes, int, int, bool]

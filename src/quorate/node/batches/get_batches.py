@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from quorate.base.errors import StorageError
-from quorate.dynamo.quorum.get_operation import GetOperation, GetReply, outcome_of, result_of, without_unread
+from quorate.dynamo.quorum.get_operation import GetOperation, outcome_of, result_of, without_unread
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
 from quorate.dynamo.quorum.messages import ReadReply, WriteReply
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
+from quorate.dynamo.quorum.requests import GetReply
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record
 from quorate.net.messages import Status

@@ -22,13 +22,14 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, is_same_key, key_hash, split_storage_key, storage_key
-from quorate.dynamo.quorum.requests import GetRequest, PutRequest
+from quorate.dynamo.quorum.requests import GetRequest
 from quorate.dynamo.ring.buckets import is_read_only
 from quorate.dynamo.versions.record import Context
 from quorate.node.buckets.table_names import BUCKET_PREFIX
 from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import IF_UNCHANGED
 from quorate.node.leases.lease_table import takes_data
+from quorate.node.requests import PutRequest
 from quorate.node.transactions.protocol import COMMIT, GUARD, NO_VERSION, PREPARE, RESERVE, is_ordinary
 
 if TYPE_CHECKING:

@@ -16,10 +16,10 @@ from quorate.base.errors import Overloaded
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.dynamo.gossip.answers import answer
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.buckets.late_write_rules import CONTACT_MS
 from quorate.node.buckets.messages import ContactAsk, ContactReply
 from quorate.node.context import NodeContext
+from quorate.node.requests import PutRequest
 
 ASKED_MAX: Final = 3
 ASK_INTERVAL_MS: Final = 100

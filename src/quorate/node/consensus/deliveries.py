@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from quorate.dynamo.quorum.requests import Delivery, PutRequest
+from quorate.node.requests import Delivery, PutRequest
 
 
 class Deliveries:

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import PutReply, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutReply, PutResult
 from quorate.node.crdt.changes import ALWAYS, ASSIGN, GET_AND_EXPIRE, IF_PRESENT, Change
 from quorate.node.crdt.elements import EXPIRY
+from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest, ExpiryResult
 
 

@@ -25,7 +25,6 @@ from quorate.base.failure import Failure, FailureKind
 from quorate.base.limits import RECORD_BYTES_MAX
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
-from quorate.dynamo.quorum.requests import Delivery, PutRequest
 from quorate.dynamo.ring.schemes import is_copied
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Actor, Dot, Record
@@ -53,6 +52,7 @@ from quorate.node.pages.layout import is_paged
 from quorate.node.pages.messages import PagesPush
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.replica.incremental_writes import REHEARSALS_MAX, rehearse
+from quorate.node.requests import Delivery, PutRequest
 from quorate.node.retries.operations import FORGOTTEN
 from quorate.node.transactions import intents
 from quorate.node.transactions.intents import Blocked

@@ -13,13 +13,13 @@ from quorate.base.errors import Overloaded, StorageError
 from quorate.base.keyspace import split_storage_key
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.base.node_ports import Ports
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.consensus.promises import Promises
 from quorate.node.consensus.register_types import Ballot
 from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import IF_ABSENT, IF_UNCHANGED
+from quorate.node.requests import PutRequest
 
 INTERVAL_MS: Final = 2.0 * REQUEST_TIMEOUT_DEFAULT_MS
 """A promise that is still open after this long has outlived its proposer's request."""

@@ -16,7 +16,6 @@ from quorate.base.limits import (
     CONTENT_TYPE_BYTES_MAX,
     RECORD_BYTES_MAX,
 )
-from quorate.base.ranges import Amount, Body
 from quorate.dynamo.versions.record_types import Context, VersionVector
 from quorate.node.crdt import rescoring
 from quorate.node.crdt.elements import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, score_in
@@ -116,9 +115,6 @@ NO_RESETS: Final = "the bucket or the feature level has changed since the key wa
 """The error of a `REMOVE_SEEN` on a key that cannot store observed resets. Senders of all releases match this text."""
 KEEP: Final = Change(KEEP_EXPIRY, EXPIRY)
 Changes = Annotated[tuple[Change, ...], Meta(max_length=CHANGES_MAX)]
-Outcome = Amount | Body | None
-"""The result of one change."""
-Outcomes = Annotated[tuple[Outcome, ...], Meta(max_length=CHANGES_MAX)]
 
 
 _PLACE: Final = Struct(">qq")

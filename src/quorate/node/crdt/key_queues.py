@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX
-from quorate.dynamo.quorum.requests import GetRequest, PutRequest
+from quorate.dynamo.quorum.requests import GetRequest
 from quorate.node.crdt.changes import ASSIGN, CLEAR, EXCHANGE, PATCH, adopts, is_long
 from quorate.node.leases.lease_table import takes_data
+from quorate.node.requests import PutRequest
 
 if TYPE_CHECKING:
     from quorate.node.context import NodeContext

@@ -17,7 +17,6 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.actor import member_of
 from quorate.node.crdt.changes import (
     ADOPT,
@@ -31,6 +30,7 @@ from quorate.node.crdt.changes import (
     keeps_expiry,
 )
 from quorate.node.crdt.elements import EXPIRY
+from quorate.node.requests import PutRequest
 
 NEEDS_REPLICA: Final = (
     "too few replicas of this key can be reached, and a removal or a lifetime needs them to find the older values"

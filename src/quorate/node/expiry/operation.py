@@ -27,7 +27,7 @@ from quorate.base.keyspace import storage_key
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.quorum.put_plan import plan_record
-from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import NO_PREVIOUS
@@ -37,6 +37,7 @@ from quorate.node.expiry.forward import ExpiryForward
 from quorate.node.expiry.strings import change_expiry
 from quorate.node.leases.lease_table import EXPIRE
 from quorate.node.leases.quorum_lease import OVERTAKEN, QuorumLease
+from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest, ExpiryResult
 from quorate.node.versions.contexts import context_of
 from quorate.node.versions.losers import without_losers

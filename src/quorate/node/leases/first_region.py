@@ -23,7 +23,7 @@ from quorate.base.limits import CHANGES_WAITING_MAX
 from quorate.dynamo.gossip.answers import answer
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.messages import FLAG_MAJORITY
-from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import Placement
 from quorate.net.messages import Status
@@ -42,6 +42,7 @@ from quorate.node.leases.takes import CompletionRecord
 from quorate.node.membership.joint import JointPlacement
 from quorate.node.membership.regions import shown_region
 from quorate.node.regions.messages import FarWrite
+from quorate.node.requests import PutRequest
 from quorate.storage.commit_queue import no_waiter
 
 if TYPE_CHECKING:

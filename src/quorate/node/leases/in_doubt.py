@@ -13,14 +13,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.base.limits import TAKE_IN_DOUBT_MS_MAX
-from quorate.dynamo.quorum.requests import OriginNode, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import Outcome, PutResult
 from quorate.dynamo.ring.transition import StagedRing
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.net.waits import Wait, pause
-from quorate.node.crdt.changes import EXCHANGE, LOCK_SOURCE, RELEASE, Change, Outcome
+from quorate.node.crdt.changes import EXCHANGE, LOCK_SOURCE, RELEASE, Change
 from quorate.node.leases.completions import Forgotten, Sides
 from quorate.node.leases.quorum_lease import take_sides
 from quorate.node.leases.takes import CompletionRecord, Take, is_known, removal_of, rivals_of, share_of
+from quorate.node.requests import OriginNode, PutRequest
 from quorate.node.store import TAKEN_BY_ANOTHER
 
 if TYPE_CHECKING:

@@ -15,7 +15,6 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.view import Placement
 from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import CLEAR, EXCHANGE, IF_UNCHANGED, LOCK_SOURCE, PATCH, Change
@@ -23,6 +22,7 @@ from quorate.node.crdt.elements import COUNTER
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.leases.lease_table import may_drain, needs_lease, takes_data
 from quorate.node.leases.quorum_lease import OVERTAKEN, QuorumLease, no_majority_to_take
+from quorate.node.requests import PutRequest
 
 _NO_MAJORITY: Final = "an edit of a string in an lww bucket needs a majority of its replicas, and nothing was written"
 

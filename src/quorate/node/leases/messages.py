@@ -17,10 +17,10 @@ from quorate.base.ranges import (
     ReplicaNumbers,
     StorageKey,
 )
-from quorate.dynamo.quorum.requests import OriginNode
+from quorate.dynamo.quorum.requests import Outcomes
 from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
-from quorate.node.crdt.changes import Outcomes
 from quorate.node.leases.takes import CompletionRecord, Take
+from quorate.node.requests import OriginNode
 from quorate.storage.element_types import ElementName
 
 

@@ -31,8 +31,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
-from quorate.dynamo.quorum.messages import ForwardPut
-from quorate.dynamo.quorum.requests import PutReply, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.net.messages import NO_PREVIOUS
@@ -56,6 +55,7 @@ from quorate.node.pages.layout import ELEMENT_BYTES, is_paged, paged_in
 from quorate.node.pages.mark_trees import require_room_for_trees, trees_in
 from quorate.node.pages.puts import kept_as_marks, trees_of
 from quorate.node.pages.selections import foreign_sums
+from quorate.node.requests import ForwardPut, PutRequest
 from quorate.node.versions.contexts import context_of
 
 HOLD_MS: Final = 1_000

@@ -23,9 +23,9 @@ from msgspec.structs import replace
 from quorate.base.errors import PeerError
 from quorate.base.failure import Failure
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
-from quorate.dynamo.quorum.requests import OriginNode, PutReply, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import Outcome, PutReply, PutResult
 from quorate.net.waits import run
-from quorate.node.crdt.changes import EXCHANGE, Change, Outcome
+from quorate.node.crdt.changes import EXCHANGE, Change
 from quorate.node.crdt.elements import score_in
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.leases.in_doubt import Doubt, HasLeft, Notice
@@ -33,6 +33,7 @@ from quorate.node.leases.lease_table import takes_data
 from quorate.node.leases.messages import TakePrepare, TakePrepareReply
 from quorate.node.leases.quorum_lease import take_sides
 from quorate.node.leases.takes import Take
+from quorate.node.requests import OriginNode, PutRequest
 from quorate.node.store import KEEPS_CHANGING
 
 if TYPE_CHECKING:

@@ -17,12 +17,13 @@ from msgspec.structs import replace
 from quorate.base import limits
 from quorate.base.errors import Overloaded
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, encode_record
 from quorate.net.waits import pause
 from quorate.node.context import NodeContext
 from quorate.node.crdt.elements import EXPIRY
 from quorate.node.crdt.writes import ElementWrite
+from quorate.node.requests import PutRequest
 from quorate.node.versions.write_rules import Rules
 
 _PART_MEMBERS: Final = 1_000

@@ -7,10 +7,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from msgspec.structs import replace
 
 from quorate.base.numbers import amount_of, number_of
+from quorate.dynamo.quorum.requests import Outcome
 from quorate.dynamo.versions.record_types import Context, Record, Sibling
 from quorate.dynamo.versions.version_vectors import covers
 from quorate.node.crdt import seen
-from quorate.node.crdt.changes import CLEAR, EXCHANGE, PATCH, REMOVE, REMOVE_SEEN, Change, Outcome, adopts
+from quorate.node.crdt.changes import CLEAR, EXCHANGE, PATCH, REMOVE, REMOVE_SEEN, Change, adopts
 from quorate.node.crdt.elements import COUNTER, SET, SORTED_SET, amount_in, elements_of
 from quorate.node.crdt.events import ElementEvent
 from quorate.node.crdt.shard_resets import as_resettable, rest_of

@@ -27,12 +27,13 @@ from msgspec.structs import replace
 from quorate.base.limits import CHANGES_MAX, TAKE_IN_DOUBT_MS_MAX
 from quorate.base.numbers import amount_of, number_of, text_of, total
 from quorate.base.ranges import Amount, Body, Count, Hash
-from quorate.dynamo.quorum.requests import OriginNode
+from quorate.dynamo.quorum.requests import Outcome
 from quorate.dynamo.versions.record_types import Context, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.node.crdt import seen
-from quorate.node.crdt.changes import EXCHANGE, REMOVE_SEEN, Change, Outcome
+from quorate.node.crdt.changes import EXCHANGE, REMOVE_SEEN, Change
 from quorate.node.crdt.elements import COUNTER
+from quorate.node.requests import OriginNode
 from quorate.storage.element_types import ElementName, ObservedReset
 
 COMPLETIONS_KEPT_MS: Final = TAKE_IN_DOUBT_MS_MAX + 60_000

@@ -6,8 +6,9 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from quorate.base.errors import CallerError
+from quorate.dynamo.quorum.requests import Outcome
 from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Record
-from quorate.node.crdt.changes import Change, Outcome
+from quorate.node.crdt.changes import Change
 
 if TYPE_CHECKING:
     from quorate.node.leases.takes import VersionRange

@@ -14,6 +14,7 @@ from itertools import islice
 from typing import Final
 
 from quorate.base.errors import CallerError, WrongType
+from quorate.dynamo.quorum.requests import Outcome
 from quorate.dynamo.versions.record_types import Record
 from quorate.dynamo.versions.version_vectors import descends, join
 from quorate.node.crdt.changes import (
@@ -26,7 +27,6 @@ from quorate.node.crdt.changes import (
     RESCORE,
     WITHDRAW,
     Change,
-    Outcome,
     continued_time,
 )
 from quorate.node.crdt.elements import EXPIRY, SORTED_SET

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.record_types import Actor, Context, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, descends, end_of_block
@@ -19,6 +18,7 @@ from quorate.node.pages import layout, mark_trees, tree
 from quorate.node.pages.layout import can_be_paged, elements_in, is_paged, paged_in
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
+from quorate.node.requests import PutRequest
 from quorate.node.retries.attempts import has_ended, has_operation
 from quorate.node.retries.operations import stands_alone
 from quorate.node.versions.contexts import context_of, with_all_attempts

@@ -14,13 +14,13 @@ from msgspec import Meta
 from quorate.base.errors import CallerError
 from quorate.base.limits import BLOCK_RECORDS_MAX
 from quorate.base.ranges import Count, Hash
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.actor import memberless_actor
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.dynamo.versions.version_vectors import BLOCK
 from quorate.node.expiry.strings import as_blind
+from quorate.node.requests import PutRequest
 
 REQUESTS_MAX: Final = 1 << 40
 

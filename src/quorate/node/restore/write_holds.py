@@ -16,7 +16,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
 from quorate.base.limits import MIB
 from quorate.base.ports import Clock
-from quorate.dynamo.quorum.requests import PutRequest
+from quorate.node.requests import PutRequest
 
 HOLDS_MAX: Final = 64
 WAITING_MAX: Final = 1_024

@@ -11,12 +11,13 @@ from typing import Final
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import PutReply, PutRequest
+from quorate.dynamo.quorum.requests import PutReply
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.record import decode_record
 from quorate.dynamo.versions.version_vectors import join
 from quorate.net.waits import run
 from quorate.node.context import NodeContext
+from quorate.node.requests import PutRequest
 from quorate.node.retries.attempts import name_of_put
 from quorate.node.retries.deduplication import covered, may_have_dropped_since
 from quorate.node.retries.late_attempts import Question

@@ -23,10 +23,10 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.base.limits import REGISTER_OPERATIONS_MAX
 from quorate.base.ports import Clock
-from quorate.dynamo.quorum.requests import FIRST_ATTEMPT, PutRequest
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import TOMBSTONE, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import end_of_block, writes_after
+from quorate.node.requests import FIRST_ATTEMPT, PutRequest
 from quorate.node.retries.attempts import has_ended, is_derived
 from quorate.node.retries.operations import AGE_ASSUMED, age_of, shows
 from quorate.node.versions.contexts import context_of

@@ -12,13 +12,14 @@ from quorate.base.failure import Failure
 from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.messages import Read
-from quorate.dynamo.quorum.requests import GetResult, PutRequest
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, run, together
 from quorate.node.crdt.removals import overlap
 from quorate.node.pages.layout import may_be_paged
+from quorate.node.requests import PutRequest
 from quorate.node.retries.repeats import is_repeat, is_within_call, needs_version
 from quorate.storage.commit_queue import no_waiter
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash, split_storage_key
-from quorate.dynamo.quorum.requests import FIRST_ATTEMPT, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.new_versions import Coordinated
@@ -29,6 +29,7 @@ from quorate.node.crdt.removals import overlap
 from quorate.node.crdt.rules import rules_of
 from quorate.node.expiry.unread import context_after_put
 from quorate.node.pages.puts import unread
+from quorate.node.requests import FIRST_ATTEMPT, PutRequest
 from quorate.node.retries.attempts import has_ended, has_lost
 from quorate.node.retries.operations import AGE_ASSUMED, FORGOTTEN, age_of, done_before, shows
 from quorate.node.retries.retention import KEY_IS_FULL, has_long_list, is_full, is_long

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from quorate.base.errors import StorageError
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.node.context import NodeContext
 from quorate.node.crdt.removals import is_removal, overlap
+from quorate.node.requests import PutRequest
 from quorate.node.store import got
 
 

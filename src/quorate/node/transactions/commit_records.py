@@ -15,9 +15,9 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from quorate.base import limits
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.net.waits import Wait, run, together
 from quorate.node.context import NodeContext
+from quorate.node.requests import PutRequest
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.intent_types import CommitRecord, KeyName, Step
 from quorate.node.transactions.protocol import APPLY, FORGET

@@ -14,13 +14,14 @@ from msgspec.structs import replace
 from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
-from quorate.dynamo.quorum.requests import GetResult, PutReply, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetResult, Outcomes, PutReply, PutResult
 from quorate.dynamo.versions.record_types import Context
 from quorate.net.waits import pause, run
 from quorate.node.buckets.live_buckets import is_refusal
 from quorate.node.consensus.watches import Watches
-from quorate.node.crdt.changes import IF_UNCHANGED, Outcomes, long_write_ms
+from quorate.node.crdt.changes import IF_UNCHANGED, long_write_ms
 from quorate.node.pages.replica.tree_builder import TreeBuilder
+from quorate.node.requests import PutRequest
 from quorate.node.router import Router
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.commit_records import FORGET_AFTER_MS, OwnMarks

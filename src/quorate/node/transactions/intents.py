@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.limits import COMMIT_RECORDS_MAX, PAGE_FANOUT
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, Outcomes, PutResult
 from quorate.dynamo.versions.actor import ACTOR_MAX, EPOCH_MASK
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import decode_record, encode_record
@@ -26,9 +26,10 @@ from quorate.dynamo.versions.version_vectors import descends
 from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.register_values import NextEvent, RegisterValue, Request, Result
 from quorate.node.consensus.registers import encode_register, pending_in, trace_in
-from quorate.node.crdt.changes import ALWAYS, CLEAR, Outcomes, is_long
+from quorate.node.crdt.changes import ALWAYS, CLEAR, is_long
 from quorate.node.expiry.key_epochs import has_expired, lives
 from quorate.node.pages.page_set import PageSet
+from quorate.node.requests import PutRequest
 from quorate.node.transactions.intent_types import CommitRecord, Intent, KeyName, Pending, Step
 from quorate.node.transactions.protocol import (
     ABORTED,

@@ -16,9 +16,10 @@ from typing import Final, NamedTuple
 
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX, INTENT_PATIENCE_MS, INTENT_WAIT_MS_MAX
-from quorate.dynamo.quorum.requests import GetRequest, PutRequest
+from quorate.dynamo.quorum.requests import GetRequest
 from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import WaitingRequest
+from quorate.node.requests import PutRequest
 from quorate.node.transactions.intent_types import Step
 from quorate.node.transactions.intents import DONE, REFUSED
 from quorate.node.transactions.protocol import (

@@ -14,9 +14,9 @@ from typing import Any, Final
 
 from quorate.base import limits
 from quorate.base.keyspace import split_storage_key
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.net.waits import Wait, pause, run, together
 from quorate.node.crdt.key_queues import WaitingRequest
+from quorate.node.requests import PutRequest
 from quorate.node.router import Router
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.intent_types import CommitRecord, Intent, KeyName, Pending, Step

@@ -8,10 +8,11 @@ from typing import Final
 
 from quorate.base.failure import Failure
 from quorate.base.limits import FAN_OUT_REQUESTS_MAX
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.versions.record_types import Context
 from quorate.net.waits import Wait, pause, together
 from quorate.node.context import NodeContext
+from quorate.node.requests import PutRequest
 from quorate.node.transactions.intent_types import Intent, KeyName, Step
 from quorate.node.transactions.protocol import ABORTED, COMMITTED, OPEN
 

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import key_hash
 from quorate.base.ports import Clock
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import member_of, remembers, unobstructed, vouches
 from quorate.dynamo.versions.dotted_version_vectors import winner
@@ -63,6 +63,7 @@ from quorate.node.expiry.unread import (
 from quorate.node.leases.conditional_writes import can_follow
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.partial_records import RecordWrite
+from quorate.node.requests import PutRequest
 from quorate.node.retries.attempts import (
     has_ended,
     is_later_attempt,

@@ -17,10 +17,11 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_epoch_of, bucket_name, split_storage_key, stored_bucket
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, Conflicts
 from quorate.node.buckets.bucket_epochs import Entry
 from quorate.node.node import Node
+from quorate.node.requests import PutRequest
 from quorate.node.store import Admin, BucketEpochStep
 from quorate_testing.sim.bucket_generations.model import Model, Period, Read, Write
 from quorate_testing.sim.bucket_generations.single_keys import ANSWERED_WITHIN_MS, SingleKeys, put

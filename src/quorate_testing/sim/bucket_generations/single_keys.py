@@ -6,10 +6,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.node import Node
+from quorate.node.requests import PutRequest
 from quorate.node.store import Admin
 from quorate_testing.sim.cluster import Cluster
 from quorate_testing.sim.mixed.operator import Operator, Reply

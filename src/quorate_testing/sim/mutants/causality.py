@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum import second_round
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions import new_versions as plain_versions
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.dotted_version_vectors import winner
@@ -20,6 +20,7 @@ from quorate.dynamo.versions.version_vectors import join
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node import values
 from quorate.node.crdt import events
+from quorate.node.requests import PutRequest
 from quorate.node.retries import attempts, deduplication_store, operations
 from quorate.node.retries.attempts import is_derived
 from quorate.node.router import Router

@@ -7,10 +7,11 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.data.transactions.attempts import Attempts
-from quorate.dynamo.quorum.requests import GetRequest, PutRequest
+from quorate.dynamo.quorum.requests import GetRequest
 from quorate.node.consensus import proposer
 from quorate.node.consensus.register_values import RegisterValue
 from quorate.node.crdt.changes import ALWAYS
+from quorate.node.requests import PutRequest
 from quorate.node.transactions import committer, intents
 from quorate.node.transactions.backup_pause import BackupPause
 from quorate.node.transactions.protocol import ABORTED, CHECK, OPEN, PREPARE, CommitRequest, needs_sync

@@ -7,9 +7,9 @@ from typing import Final
 
 from quorate.data import indexes
 from quorate.data.session import Session
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.indexes.declarations import FEED, Index, IndexChange
 from quorate.node.node import Node
+from quorate.node.requests import PutRequest
 from quorate.node.store import KeysRequest
 from quorate_testing.sim.random_streams import SeededRng
 from quorate_testing.sim.tables.copies import FeedCopy

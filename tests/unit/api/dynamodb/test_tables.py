@@ -10,7 +10,7 @@ import pytest
 from quorate.base import steps
 from quorate.data.tables import limits
 from quorate.data.tables.upkeep import Upkeep
-from quorate.dynamo.quorum.requests import PutRequest
+from quorate.node.requests import PutRequest
 from quorate.node.users.users import Account, User
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, definition, index, item, key_schema, values
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import PutRequest
+from quorate.node.requests import PutRequest
 from quorate.node.transactions.protocol import COMMIT
 from tests.unit.transaction_cluster import TransactionCluster
 

@@ -7,9 +7,10 @@ import json
 import pytest
 
 from quorate.base import limits
-from quorate.dynamo.quorum.requests import GetRequest, PutRequest
+from quorate.dynamo.quorum.requests import GetRequest
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
+from quorate.node.requests import PutRequest
 from quorate.node.store import KeysRequest
 from quorate.node.versions.context_tokens import decode_context
 from tests.unit.resp_session import Session

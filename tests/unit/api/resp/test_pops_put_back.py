@@ -11,10 +11,11 @@ import pytest
 from quorate.base.limits import REQUEUE_MS_MAX
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.messages import ForwardGet, ForwardPut, ForwardReply, WriteReply
+from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply, WriteReply
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.leases.messages import LeaseEnd
 from quorate.node.regions.messages import FarWrite
+from quorate.node.requests import ForwardPut
 from quorate.node.store import MembershipChange
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import EU, US, Regions, TaggedCluster, hold_back, on_key, send

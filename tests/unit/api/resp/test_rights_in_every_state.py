@@ -13,8 +13,9 @@ from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.api.resp.rights import NEEDS, SOURCES
 from quorate.api.resp.scripting.scripts import CHANNEL
 from quorate.data.rights import Need
-from quorate.dynamo.quorum.requests import GetRequest, PutRequest
+from quorate.dynamo.quorum.requests import GetRequest
 from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest, KeysRequest
 from tests.unit.api.resp.user_sessions import OPERATORS, key_commands
 from tests.unit.isolated_sessions import SERIALISED, Client, Clients, as_text

@@ -11,10 +11,11 @@ from quorate.base.failure import Failure
 from quorate.base.limits import GRACE_DEFAULT_MS, REGISTER_OPERATIONS_MAX
 from quorate.client.wire.protocol import Command, Safety
 from quorate.dynamo.quorum.messages import HintedWrite, Write
-from quorate.dynamo.quorum.requests import FIRST_ATTEMPT, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.crdt.changes import ADD, IF_ABSENT, IF_PRESENT, Change
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.regions.messages import FarWrite
+from quorate.node.requests import FIRST_ATTEMPT, PutRequest
 from quorate.node.retries.recent_operations import GENERATION_ENTRIES_MAX
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect
 from tests.unit.outcome_cluster import KEY, KINDS, WRITABLE, OutcomeCluster, kind_of

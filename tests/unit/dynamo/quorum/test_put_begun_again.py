@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.node.requests import PutRequest
 from tests.unit.small_cluster import SmallCluster
 
 COORDINATOR = 1

@@ -10,10 +10,11 @@ from quorate.base.ports import Space
 from quorate.base.read_only import Cause
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Write, WriteReply
 from quorate.dynamo.quorum.put_operation import PutOperation
-from quorate.dynamo.quorum.requests import GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import check, decode_record
 from quorate.net.messages import Status
+from quorate.node.requests import PutRequest
 from tests.planted_bugs import caught
 from tests.unit.small_cluster import SmallCluster
 

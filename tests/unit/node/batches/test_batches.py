@@ -12,7 +12,7 @@ from quorate.base.errors import PeerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.messages import Read, ReadReply, Write
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.net.messages import PeerMessage, Status
 from quorate.node.batches.messages import (
     BATCH_REQUESTS_MAX,
@@ -22,6 +22,7 @@ from quorate.node.batches.messages import (
     WriteBatch,
     WriteBatchReply,
 )
+from quorate.node.requests import PutRequest
 from tests.unit.small_cluster import SmallCluster
 
 KEYS = [b"k%d" % number for number in range(8)]

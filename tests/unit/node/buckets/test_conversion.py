@@ -13,10 +13,11 @@ import pytest
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.dynamo.hints.hint import unpack_hint
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.record import decode_record
+from quorate.node.requests import PutRequest
 from quorate.node.restore.merged_records import merged_records
 from quorate.node.store import Admin, ExpiryRequest, MembershipChange, RestoredRecord
 from quorate.node.versions.algebra import resolve_last_write_wins, sync

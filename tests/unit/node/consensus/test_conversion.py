@@ -9,7 +9,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.dynamo.quorum.messages import Write
-from quorate.dynamo.quorum.requests import GetRequest, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.net.messages import PeerMessage
 from quorate.node.consensus.register_types import Ballot
@@ -17,6 +17,7 @@ from quorate.node.consensus.registers import decode_register, joined
 from quorate.node.crdt.changes import ADD, IF_ABSENT, Change
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.listing.messages import ScanReply
+from quorate.node.requests import PutRequest
 from quorate.node.store import Admin
 from tests.unit.conversion_cluster import ConversionCluster, beside_a_plan
 from tests.unit.exchange_cluster import stored_key

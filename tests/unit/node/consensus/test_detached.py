@@ -7,11 +7,11 @@ from typing import Any
 import msgspec
 
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.membership.current_ring import LEDGER_KEY
 from quorate.node.membership.paxos.ledger import LedgerState, Memory
 from quorate.node.peers.known_incarnations import INCARNATIONS_KEY
+from quorate.node.requests import PutRequest
 from quorate.storage.documents import opened, sealed
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.register_cluster import put, value

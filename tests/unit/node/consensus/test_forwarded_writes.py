@@ -9,13 +9,13 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.messages import ForwardPut
-from quorate.dynamo.quorum.requests import Delivery, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.consensus.completions import RECEIPTS_BYTES_MAX
 from quorate.node.consensus.registers import decode_register
 from quorate.node.crdt.changes import ADD, ADDED, ASSIGN, EXCHANGE, IF_ABSENT, Change
 from quorate.node.crdt.elements import COUNTER, SET
+from quorate.node.requests import Delivery, ForwardPut, PutRequest
 from quorate.node.store import ExpiryRequest
 from tests.unit.small_cluster import SmallCluster
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from quorate.base.failure import Failure
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Record, Sibling
@@ -13,6 +13,7 @@ from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.register_values import RegisterValue
 from quorate.node.consensus.registers import CLOCK_ENTRIES_MAX, decode_register, encode_register
 from quorate.node.consensus.votes import FORGOTTEN_KEY
+from quorate.node.requests import PutRequest
 from tests.unit.register_cluster import LossyCluster, promise, put, value
 from tests.unit.small_cluster import SmallCluster
 from tests.unit.small_machine import Ports, World

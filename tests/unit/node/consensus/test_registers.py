@@ -11,12 +11,13 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import REGISTER_OPERATIONS_MAX
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.consensus import registers
 from quorate.node.crdt.changes import ADD, ASSIGN, IF_ABSENT, IF_PRESENT, IF_UNCHANGED, Change
 from quorate.node.crdt.elements import COUNTER, HASH
+from quorate.node.requests import PutRequest
 from quorate.node.store import Admin, KeysRequest
 from tests.planted_bugs import caught
 from tests.unit.exchange_cluster import damage, stored_key

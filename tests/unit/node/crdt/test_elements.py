@@ -11,7 +11,7 @@ from quorate.base.errors import CallerError, PeerError, WrongType
 from quorate.base.failure import Failure
 from quorate.base.limits import ELEMENTS_BYTES_MAX, ELEMENTS_MAX
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.requests import GetResult, PutRequest
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.versions.record import Element, Record, encode_record, record_of_peer
 from quorate.node.crdt.changes import (
     ADD,
@@ -28,6 +28,7 @@ from quorate.node.crdt.changes import (
 )
 from quorate.node.crdt.elements import EXPIRY, HASH, SET, SORTED_SET, score_in, score_of
 from quorate.node.crdt.writes import ElementWrite
+from quorate.node.requests import PutRequest
 from tests.unit.element_changes import TIMEOUT_MS, add, assert_equal_copies, change, field, held, increment, remove
 from tests.unit.small_cluster import SmallCluster
 

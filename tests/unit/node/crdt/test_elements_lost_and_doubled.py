@@ -8,9 +8,9 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.crdt.changes import ADD, ASSIGN, CLEAR, IF_GREATER, Change
 from quorate.node.crdt.elements import EXPIRY, SET, SORTED_SET, score_of
+from quorate.node.requests import PutRequest
 from tests.unit.element_changes import (
     TIMEOUT_MS,
     add,

@@ -9,12 +9,13 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import Conflict
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.crdt.sums import observed_resets_in
 from quorate.node.pages import mark_trees
 from quorate.node.pages.messages import PagesAsk
+from quorate.node.requests import PutRequest
 from tests.unit.counted_members import SIZE, agree, count, do, forget, intercept, part
 from tests.unit.long_commands import (
     Longest,

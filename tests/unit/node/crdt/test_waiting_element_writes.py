@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.crdt.changes import ADD, ADDED, ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.node.crdt.elements import HASH, SET
+from quorate.node.requests import PutRequest
 from tests.unit.element_changes import TIMEOUT_MS, add, behind, change, field, held, increment
 from tests.unit.small_cluster import SmallCluster
 

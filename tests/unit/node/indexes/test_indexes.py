@@ -12,9 +12,10 @@ from hiredis import ReplyError
 
 from quorate.base.keyspace import stored_bucket
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.requests import GetResult, PutRequest
+from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.indexes.builds import STATES
+from quorate.node.requests import PutRequest
 from quorate.node.store import MembershipChange
 from quorate.node.transactions.protocol import APPLY, COMMIT
 from tests.unit.cluster_client import call

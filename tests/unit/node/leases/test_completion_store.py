@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.requests import OriginNode
 from quorate.node.leases.takes import CompletionRecord, VersionRange
+from quorate.node.requests import OriginNode
 from quorate.storage.documents import opened
 from tests.unit.small_cluster import SmallCluster
 

@@ -10,7 +10,7 @@ import pytest
 
 from quorate.base.limits import TAKE_IN_DOUBT_MS_MAX
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.messages import ForwardPut, ForwardReply, HintedWrite, ReadReply, Write
+from quorate.dynamo.quorum.messages import ForwardReply, HintedWrite, ReadReply, Write
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.batches.messages import WriteBatch
 from quorate.node.crdt.changes import REMOVE_SEEN
@@ -20,6 +20,7 @@ from quorate.node.leases import completion_store
 from quorate.node.leases.messages import CompletionsWrite, LeaseReply, TakePrepareReply
 from quorate.node.leases.takes import COMPLETIONS_KEPT_MS
 from quorate.node.regions.messages import FarWrite
+from quorate.node.requests import ForwardPut
 from quorate_testing.sim.mutants.registry import planted
 from tests.planted_bugs import caught
 from tests.unit.redis_cluster import (

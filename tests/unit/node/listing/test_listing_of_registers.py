@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.net.messages import PeerMessage
 from quorate.node.consensus.messages import RegisterAccept
+from quorate.node.requests import PutRequest
 from quorate.node.store import KeysPage, KeysRequest
 from tests.unit.small_cluster import SmallCluster
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import PutRequest
+from quorate.node.requests import PutRequest
 from quorate.node.store import KeysRequest
 from tests.unit.small_cluster import SmallCluster
 

@@ -9,11 +9,12 @@ import pytest
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import ForwardReply, ReadReply, Write, WriteReply
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.net.messages import PeerMessage, Status
 from quorate.node.membership import current_ring
 from quorate.node.membership.paxos.protocol import Assent, Prepare, Promise
+from quorate.node.requests import PutRequest
 from quorate.node.store import Admin, MembershipChange
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import KEYS, MembershipCluster

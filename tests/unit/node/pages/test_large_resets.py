@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.limits import ELEMENTS_BYTES_MAX
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.crdt.changes import ADD, Change
 from quorate.node.crdt.elements import HASH
+from quorate.node.requests import PutRequest
 from tests.unit.outcome_cluster import KEY, OutcomeCluster
 
 NAME_BYTES = 32_000

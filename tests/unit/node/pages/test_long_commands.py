@@ -11,7 +11,7 @@ from msgspec import msgpack
 
 from quorate._process import collect_young_objects
 from quorate.base.limits import PAGES_KEPT_MS
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.consensus.messages import RegisterAccept
@@ -20,6 +20,7 @@ from quorate.node.crdt.changes import ASSIGN, Change, adopts
 from quorate.node.crdt.elements import HASH
 from quorate.node.crdt.sums import observed_resets_in
 from quorate.node.pages.messages import PagesOffer
+from quorate.node.requests import PutRequest
 from tests.unit.long_commands import Longest, coordinated, while_running
 from tests.unit.paged_cluster import both_kinds, client, cluster_of, fields, held_fields
 

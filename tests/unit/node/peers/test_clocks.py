@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.crdt.changes import IF_ABSENT
+from quorate.node.requests import PutRequest
 from tests.unit.small_cluster import SmallCluster
 
 HOUR_MS = 3_600_000

@@ -11,8 +11,8 @@ import pytest
 
 from quorate.base.errors import PeerError
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.messages import ForwardPut, HintedRead, HintedWrite, Read, ReadReply, Write
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, ReadReply, Write
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.repair.messages import LeafKeys
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.net.messages import PeerMessage, Status
@@ -24,6 +24,7 @@ from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.membership.paxos.protocol import Accept, Announcement, Ballot, Prepare, RingValue
 from quorate.node.messages import CODEC
 from quorate.node.peers.messages import Introduction, StoreState
+from quorate.node.requests import ForwardPut, PutRequest
 from quorate.node.store import KeysPage, KeysRequest
 from quorate.node.tombstones.messages import HoldsAsk
 from quorate.storage.envelope import digest_of, pack

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from quorate.dynamo.quorum.messages import ForwardGet, ForwardPut, ForwardReply
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.node.membership.metadata import following, of_value
 from quorate.node.membership.paxos.protocol import Announcement, Ballot, Prepare, RingValue
+from quorate.node.requests import ForwardPut, PutRequest
 from quorate.node.store import MembershipChange
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import member

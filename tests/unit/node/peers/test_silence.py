@@ -12,8 +12,9 @@ from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.silence import ASIDE_MS_MAX, SILENT_MS, TIMES_USUAL, Silence
 from quorate.dynamo.gossip.silence_check import LATE_MS, check_silence
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, Write
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.net.requests import AGED_TURNS, TICK_MS, RequestTable
+from quorate.node.requests import PutRequest
 from tests.unit.small_cluster import Ports, SmallCluster, World
 
 NOTICED_MS = SILENT_MS + (AGED_TURNS + 1) * TICK_MS

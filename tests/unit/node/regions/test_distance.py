@@ -22,10 +22,11 @@ from quorate.dynamo.gossip.failure_detector import (
 from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.silence import SILENT_MS
 from quorate.dynamo.quorum.messages import Read
-from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.net.requests import TICK_MS
 from quorate.node.consensus.messages import RegisterAccept
+from quorate.node.requests import PutRequest
 from quorate.node.store import Admin
 from tests.sampling import examples
 from tests.unit.element_changes import increment_through

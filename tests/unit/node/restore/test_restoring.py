@@ -10,12 +10,13 @@ import pytest
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import RESTORE_BATCHES_MAX
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.epochs import EPOCHS_PER_BLOCK
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, decode_record, encode_record
 from quorate.node.crdt.changes import ADD, ASSIGN, Change
 from quorate.node.crdt.elements import COUNTER, SET
+from quorate.node.requests import PutRequest
 from quorate.node.restore.restoring import EPOCHS_AHEAD_MAX
 from quorate.node.store import Admin, RestoredRecord
 from tests.unit.bucket_commands import records_of, restore

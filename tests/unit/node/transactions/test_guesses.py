@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from quorate.dynamo.quorum.messages import Read
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.consensus.messages import RegisterAccept, RegisterAsk
 from quorate.node.consensus.register_values import RegisterValue
 from quorate.node.consensus.registers import decode_register, senders_of
+from quorate.node.requests import PutRequest
 from quorate.node.transactions import intents
 from quorate.node.transactions.commit_records import FORGET_AFTER_MS
 from quorate.node.transactions.intent_types import Step

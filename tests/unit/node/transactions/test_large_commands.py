@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from quorate.base import limits
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.crdt.changes import IF_UNCHANGED
+from quorate.node.requests import PutRequest
 from quorate.node.transactions.protocol import APPLY, COMMIT, PREPARE, CommitRequest
 from tests.unit.transaction_cluster import TransactionCluster, rounds
 

@@ -8,7 +8,7 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.base.limits import COMMIT_MARK_KEPT_MS
-from quorate.dynamo.quorum.requests import PutRequest
+from quorate.node.requests import PutRequest
 from quorate.node.transactions.protocol import APPLY, COMMIT, FORGET, PREPARE
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 

@@ -30,10 +30,10 @@ from quorate.data.types import elements, expiry, lists
 from quorate.data.types.streams import access
 from quorate.data.types.streams import entries as stream_entries
 from quorate.data.types.streams.stored import parse_id
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.record import Sibling
 from quorate.node.crdt.elements import HASH, SET, SORTED_SET
 from quorate.node.reports.key_summary import summary_of
+from quorate.node.requests import PutRequest
 from quorate.node.store import KeysRequest
 from quorate.node.versions.context_tokens import decode_context, encode_context
 

@@ -20,8 +20,8 @@ from quorate.data.conditional_writes import Condition, write_if
 from quorate.data.keys import Key
 from quorate.data.rights import Need
 from quorate.data.ttls import BUCKET
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.node.crdt.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
+from quorate.node.requests import PutRequest
 from quorate.node.versions.context_tokens import decode_context
 
 

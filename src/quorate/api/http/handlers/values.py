@@ -24,8 +24,9 @@ from quorate.data.session import Session
 from quorate.data.ttls import BUCKET
 from quorate.data.typed import typed_puts
 from quorate.data.typed.typed_values import is_typed
-from quorate.dynamo.quorum.requests import PutRequest, PutResult
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.versions.record import Context
+from quorate.node.requests import PutRequest
 from quorate.node.versions.context_tokens import encode_context
 
 _NO_BODY_MAX = 64 * 1024

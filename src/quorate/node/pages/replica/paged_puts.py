@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.new_versions import Coordinated
 from quorate.dynamo.versions.record import (
@@ -23,6 +22,7 @@ from quorate.node.pages import layout, mark_trees, puts
 from quorate.node.pages.layout import is_paged, paged_in
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.selections import foreign_sums
+from quorate.node.requests import PutRequest
 from quorate.node.storage import NodeStorage
 from quorate.node.versions.new_versions import FirstRound, Redo
 from quorate.node.versions.write_rules import HEALTHY, Rules

@@ -39,10 +39,11 @@ from quorate.data.keys import condition_of_context
 from quorate.data.ttls import expiring_at, follows_bucket
 from quorate.data.typed import typed_puts
 from quorate.data.typed.typed_values import is_typed, siblings_of
-from quorate.dynamo.quorum.requests import AGE_MAX_MS, AGE_UNKNOWN, GetRequest, GetResult, PutRequest, PutResult
+from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.record import Context, Sibling
 from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_PRESENT, IF_UNCHANGED
+from quorate.node.requests import AGE_MAX_MS, AGE_UNKNOWN, PutRequest
 from quorate.node.retries.operations import AGE_ASSUMED
 from quorate.node.versions.context_tokens import context_token, decode_context
 

@@ -16,9 +16,9 @@ from quorate.base.ranges import COUNT_MAX
 from quorate.data.rights import Need, require
 from quorate.data.ttls import follows_bucket
 from quorate.data.typed import typed_parts
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.record import Context
+from quorate.node.requests import PutRequest
 from quorate.node.versions.context_tokens import decode_context
 
 

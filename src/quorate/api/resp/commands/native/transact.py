@@ -21,9 +21,9 @@ from quorate.base.databases import PREFIXES
 from quorate.base.keyspace import split_name
 from quorate.data.conditional_writes import Condition, snapshot, write_if
 from quorate.data.ttls import BUCKET
-from quorate.dynamo.quorum.requests import PutRequest
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.node.crdt.changes import IF_UNCHANGED
+from quorate.node.requests import PutRequest
 from quorate.node.versions.context_tokens import decode_context
 
 

@@ -1,0 +1,103 @@
+"""The put of a full node: the paper's fields, and those of TTLs, retries, collections and transactions."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from quorate.base.errors import PeerError
+from quorate.base.limits import CONTEXT_TOKEN_BYTES_MAX
+from quorate.base.ranges import Count, Number
+from quorate.dynamo.quorum.messages import ForwardPlainPut
+from quorate.dynamo.quorum.requests import PlainPutRequest
+from quorate.dynamo.versions.record import BY_BUCKET, EXPIRY_CHANGED, VALUE
+from quorate.net.checks import Checks
+from quorate.net.codec import weigh_elements
+from quorate.net.messages import LIGHT_BYTES
+from quorate.node.crdt.changes import ALWAYS, IF_UNCHANGED, Changes, are_possible
+from quorate.node.transactions.intent_types import Step
+
+AGE_MAX_MS: Final = 1 << 40
+AGE_UNKNOWN: Final = -1
+FIRST_ATTEMPT: Final = -2
+"""The age of a write that is marked as repeated because repeats may follow much later."""
+
+
+class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Identifies a register write that a node forwards and may repeat (`node.consensus.completions`)."""
+
+    member: Number
+    incarnation: Count
+    number: Count
+    floor: Count
+    """The lowest number of this member's writes of the key that have no reply yet."""
+    ring_version: Count
+    """At the first attempt."""
+    attempt: Count = 0
+    """How many earlier attempts may have been done."""
+
+
+class OriginNode(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Identifies a pop or GETDEL at the node that its client has asked (`node.leases.origin_nodes`)."""
+
+    member: Number
+    incarnation: Count
+    number: Count
+
+
+class PutRequest(PlainPutRequest, frozen=True):
+    """Any write. Peers send it as one array, so the fields of all paths are in one struct."""
+
+    repeated: bool = False
+    """An earlier attempt at `operation` may have been stored somewhere."""
+    changes: Changes = ()
+    """If there are any, the put changes these elements (`node.crdt.changes`), and has no value and no operation."""
+    condition: Annotated[int, Meta(ge=ALWAYS, le=IF_UNCHANGED)] = ALWAYS
+    """`IF_ABSENT`, `IF_PRESENT`, or `IF_UNCHANGED` since the `context`. Only in a `conflicts=none` bucket."""
+    expiry_ms: Count = 0
+    """Unix milliseconds. If it is set, it takes the place of `ttl_ms`."""
+
+    def lifetime(self, bucket_ttl_ms: int, now_ms: int) -> tuple[int, int]:
+        """The `kind` and the `expiry_ms` of the value that it puts."""
+        if self.expiry_ms:
+            return VALUE, self.expiry_ms
+        ttl_ms = self.ttl_ms
+        if ttl_ms > 0:
+            return VALUE, now_ms + ttl_ms
+        if not ttl_ms:
+            return EXPIRY_CHANGED, 0
+        return BY_BUCKET, (now_ms + bucket_ttl_ms if bucket_ttl_ms else 0)
+
+    age_ms: Annotated[int, Meta(ge=FIRST_ATTEMPT, le=2 * AGE_MAX_MS)] = AGE_UNKNOWN
+    """If it is `repeated`: how long before the start of `timeout_ms` the first attempt was sent."""
+    delivery: Delivery | None = None
+    """Set by the node that forwards it."""
+    step: Step | None = None
+    """It belongs to a transaction (`node.transactions.protocol`)."""
+    keeps_expiry: bool = False
+    """With a context: the lifetime is the one that was read, and concurrent changes of it apply
+    (`node.expiry.kept_expiry`)."""
+    origin_node: OriginNode | None = None
+    """It must learn what the request takes before that is stored."""
+    is_requeue: bool = False
+    """It puts back a pop's elements. In an always-writable bucket this node makes their versions, so that a failure of
+    another node cannot lose them."""
+    lock_token: Count = 0
+    """The token of a claim (`node.leases.move_locks`). The coordinator refuses the `changes` if that claim has
+    lapsed."""
+
+
+class ForwardPut(ForwardPlainPut, frozen=True, tag=6):
+    """Takes the place of `ForwardPlainPut` between full nodes."""
+
+    request: PutRequest
+
+    def weigh(self) -> int:
+        request = self.request
+        return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + len(request.value) + weigh_elements(request.changes)
+
+    def check(self, checks: Checks) -> None:
+        if not are_possible(self.request.changes):
+            raise PeerError("a peer forwarded changes of elements that no node makes")
