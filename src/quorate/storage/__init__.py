@@ -1,4 +1,9 @@
-"""TODO.
+"""The layer between the protocol and the storage engine: group commit, checksums, and a cache of records.
 
-Pure modules: `envelope`.
+Read `commit_queue` first. Invariants:
+
+- A write is acknowledged only when its batch has reached the operating system, or the disk if it is synced.
+- Everything stored has a checksum, and damaged bytes are never returned as data.
+
+Pure modules: `element_types`, `envelope`.
 """

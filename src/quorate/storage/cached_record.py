@@ -1,4 +1,4 @@
-"""An entry of `record_cache`. It is apart because a compiled module cannot define a struct."""
+"""An entry of `record_cache`. It has its own module because a compiled module cannot define a struct."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import msgspec
 
 
 class CachedRecord(msgspec.Struct, frozen=True, gc=False):
-    """Unlike a tuple, it is invisible to the garbage collector, which would stop the node for 11 ms for every 50,000
-    entries that were written since its last run."""
+    """A struct, because the garbage collector does not track it. With tuples, it pauses 11 ms per 50,000 new
+    entries."""
 
     digest: int
     marker: int

@@ -1,18 +1,15 @@
-"""Group commit: every write of one turn of the loop is one engine batch, and one fsync serves all that wait for one.
+"""Group commit: all writes of one iteration of the event loop form one batch, and waiting batches share an fsync.
 
 Invariants:
-- What a put builds on includes what was queued before it in the same turn (`get` looks into the queue first). What
-  leaves the node does not: whoever shows a record to somebody else has it written first (`write_if_queued`).
-- A waiter of a plain write is told after its batch is with the operating system; a waiter of a synced write after its
-  batch is on the disk. The engine runs one fsync at a time; whoever comes meanwhile shares the next one.
-- What a put sends to other replicas leaves only after its own batch is with the operating system. Otherwise a killed
-  process would forget a dot that its peers already hold, and issue it again.
-- When the engine fails, all waiters are told so, nothing is acknowledged, and the node is fenced.
-- Every waiter is told, whatever another one's callback raises. That comes out when all are done.
+- Reads see queued writes. But a record leaves the node only after its batch is written (`write_if_queued`). Otherwise a
+  killed process could forget a dot that others have seen, and issue it again.
+- A plain write's callback runs when the batch has reached the operating system, and a synced write's when it is on
+  disk.
+- If the engine fails, every callback gets `durable=False`, and the node enters read-only mode.
+- Every callback runs, even if another one raises.
 
-Rejected: one engine write per request (four times the cost at this rate); a thread for every commit (a hand-over costs
-more than an unsynced write); to ask for the next fsync when the last one was reported (the disk then waits for the loop
-each time: an eighth of the puts at 64 in flight).
+Rejected: one engine write per request (four times the cost); a thread per commit (the hand-over costs more than an
+unsynced write); requesting the next fsync only after the last has ended (an eighth fewer puts at 64 in flight).
 """
 
 from __future__ import annotations
@@ -24,21 +21,21 @@ from quorate.base.errors import StorageError
 from quorate.base.ports import Engine, Scheduler, Space, WriteOperation
 
 Waiter = tuple[Callable[[Any, bool], None], Any]
-"""(callback, argument): called as callback(argument, durable) exactly once."""
+"""A callback and its argument. It is called exactly once, as `callback(argument, durable)`."""
 
 _DATA: Final = Space.DATA
 _SYNCS_ASKED_MAX: Final = 64
-"""Of the engine at once. A disk that hangs makes the groups larger, not the engine's queue longer."""
+"""The most fsyncs that are requested from the engine at once. Beyond that, a slow disk makes the groups larger."""
 _NOT_QUEUED: Final = b""
-"""Stands for "look into the engine": no stored bytes are empty, and None is a queued removal."""
+"""The default for a key that is not queued. No stored value is empty, and None means a queued removal."""
 
 
 def no_waiter(argument: object, durable: bool) -> None:
-    """The callback of a write that nobody waits for."""
+    """The callback for a write whose outcome is not needed."""
 
 
 class CommitQueue:
-    """Writes of this turn, in front of one engine."""
+    """Collects the writes of one iteration of the event loop, and passes them to the engine as one batch."""
 
     __slots__ = (
         "_engine",
@@ -70,23 +67,23 @@ class CommitQueue:
         self._waiters: list[Waiter] = []
         self._synced_waiters: list[Waiter] = []
         self._held_back: list[Waiter] = []
-        """Synced ones for whom the engine is asked when it has answered another."""
+        """Waiters for an fsync that cannot be requested until an earlier one has ended."""
         self._syncs_asked = 0
         self._unsynced = 0
         self._scheduled = False
         self.failed = False
         self.number = 0
-        """Of the batch that takes writes now."""
+        """The number of the batch that is being collected."""
         self.derive: Callable[[list[tuple[bytes, bytes | None]]], list[WriteOperation]] | None = None
-        """Gives the index rows that change with a batch's data keys. None if no bucket has an index."""
+        """Computes the index rows to write with a batch's data keys. None if no bucket has an index."""
 
     def get(self, key: bytes) -> bytes | None:
-        """The stored bytes of a data key, this turn's writes included. Raises `StorageError`."""
+        """The stored bytes of a data key, including queued writes. Raises `StorageError`."""
         queued = self._queued.get(key, _NOT_QUEUED)
         return queued if queued is not _NOT_QUEUED else self._engine_get(_DATA, key)
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
-        """As `get` for each key, but cheaper."""
+        """Like `get` for each key, in one call to the engine."""
         found = self._engine.get_many(_DATA, keys)
         if not self._queued:
             return found
@@ -100,7 +97,7 @@ class CommitQueue:
         self.wait(synced, callback, argument)
 
     def queue(self, key: bytes, stored: bytes | None) -> None:
-        """As `put`, where one `wait` follows for many writes."""
+        """Like `put`, but without a callback: one `wait` can follow for many writes."""
         self._queued[key] = stored
         self._schedule()
 
@@ -109,18 +106,16 @@ class CommitQueue:
         return key in self._queued
 
     def write_if_queued(self, key: bytes) -> None:
-        """Write the batch now if it holds this data key, because somebody else is about to see what is under it.
+        """Write the batch now if it includes this data key, which is about to be sent out. Raises `StorageError`.
 
-        A reader that had seen a queued value could put with its dot in the context; if the process was killed before
-        the batch was written, the dot would be issued again, and the context would erase that other event.
-        Rejected: to let the read wait for the turn's batch, which is one batch fewer, and two ways for every
-        read to go on. Raises `StorageError`.
+        Otherwise a reader's context could cover a dot that a crash takes back, and later erase the write that reuses
+        the dot.
         """
         if self._queued and key in self._queued:
             self._write_now()
 
     def write_hint_if_queued(self, key: bytes) -> None:
-        """As `write_if_queued`, of a hint. Raises `StorageError`."""
+        """Like `write_if_queued`, for a hint. Raises `StorageError`."""
         if key in self._hints:
             self._write_now()
 
@@ -130,31 +125,31 @@ class CommitQueue:
             raise StorageError("the node is fenced after a failure of its disk")
 
     def queued_between(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes | None]]:
-        """What is queued under data keys with start ≤ key < end: the engine does not know it yet. In no order."""
+        """The queued writes of data keys with start ≤ key < end, unsorted. A scan of the engine would miss them."""
         return [(key, stored) for key, stored in self._queued.items() if start <= key < end]
 
     def get_hint(self, key: bytes) -> bytes | None:
-        """The stored bytes of a hint, this turn's changes included. Raises `StorageError`."""
+        """The stored bytes of a hint, including queued writes. Raises `StorageError`."""
         return self._hints[key] if key in self._hints else self._engine_get(Space.HINTS, key)
 
     def put_hint(
         self, key: bytes, stored: bytes | None, synced: bool, callback: Callable[[Any, bool], None], argument: Any
     ) -> None:
-        """Queue a hint, or with None its removal, in the same batch as everything else of this turn."""
+        """Queue a hint, or with None its removal, in the same batch as the data keys."""
         self._hints[key] = stored
         self.wait(synced, callback, argument)
 
     def get_meta(self, key: bytes) -> bytes | None:
-        """A document of the META space, this turn's changes included. Raises `StorageError`."""
+        """A document of the META space, including queued writes. Raises `StorageError`."""
         return self._meta[key] if key in self._meta else self._engine_get(Space.META, key)
 
     def put_meta(self, key: bytes, document: bytes | None) -> None:
-        """Queue a document of the META space, or with None its removal, in the same batch as the other changes of this
-        turn. To be followed by `wait`, or by one of those."""
+        """Queue a document of the META space, or with None its removal. Follow it with `wait` or another write, which
+        schedules the batch."""
         self._meta[key] = document
 
     def wait(self, synced: bool, callback: Callable[[Any, bool], None], argument: Any) -> None:
-        """Be told when everything queued so far is durable: for a write that turned out to be there already."""
+        """Call `callback(argument, durable)` when all writes queued so far are written, and on disk if `synced`."""
         (self._synced_waiters if synced else self._waiters).append((callback, argument))
         self._schedule()
 
@@ -164,11 +159,11 @@ class CommitQueue:
             self._scheduler.call_soon(self.flush)
 
     def unsynced_waiters(self) -> int:
-        """How many writes wait for an fsync: the bound on what a slow disk may pile up."""
+        """The number of writes that wait for an fsync. Callers refuse new writes when a slow disk lets it grow."""
         return self._unsynced + len(self._held_back) + len(self._synced_waiters)
 
     def flush(self) -> None:
-        """Write the batch now. Called once a turn, and before anything scans the engine."""
+        """Write the batch now. This runs once per iteration of the event loop, and before each scan of the engine."""
         self._scheduled = False
         self.number += 1
         waiters, self._waiters = self._waiters, []
@@ -200,7 +195,7 @@ class CommitQueue:
                 self._sync(synced_waiters)
 
     def _sync(self, waiters: list[Waiter]) -> None:
-        """Tell `waiters` when what was just written is on the disk."""
+        """Request an fsync, and call `waiters` when it has ended."""
         if self._syncs_asked >= _SYNCS_ASKED_MAX:
             self._held_back += waiters
             return
@@ -230,7 +225,7 @@ class CommitQueue:
 
 
 def _tell(waiters: list[Waiter], durable: bool) -> None:
-    """Call each of them; what one raises comes out at the end."""
+    """Call every waiter. If any of them raises, the last exception is raised afterwards."""
     failure: Exception | None = None
     for callback, argument in waiters:
         try:

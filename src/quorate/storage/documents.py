@@ -1,4 +1,4 @@
-"""Documents of the META space: each with a checksum, so that a torn or damaged one is noticed, never believed."""
+"""Documents of the META space. Each has a checksum, which reveals a torn or damaged one."""
 
 from __future__ import annotations
 
@@ -11,25 +11,24 @@ _CHECK_BYTES = 8
 
 
 def sealed(document: bytes) -> bytes:
-    """`document` as it is to be stored."""
+    """`document` with its checksum, ready to be stored."""
     return xxhash.xxh3_64_digest(document) + document
 
 
 def opened(stored: bytes) -> bytes | None:
-    """The document in what is stored, or None unless every bit is as written."""
+    """The document in `stored`, or None if its checksum does not match."""
     document = stored[_CHECK_BYTES:]
     return document if sealed(document) == stored else None
 
 
 def load_whole(engine: Engine, key: bytes) -> bytes | None:
-    """A document that a node can do without: None if there never was one, and if it is damaged."""
+    """Load an optional document. Returns None if it is absent or damaged."""
     stored = engine.get(Space.META, key)
     return None if stored is None else opened(stored)
 
 
 def load(engine: Engine, key: bytes) -> bytes | None:
-    """A document that a node cannot do without, or None if there never was one; raises `StartupError` if it is
-    damaged."""
+    """Load an essential document. Returns None if it is absent, and raises `StartupError` if it is damaged."""
     stored = engine.get(Space.META, key)
     if stored is None:
         return None

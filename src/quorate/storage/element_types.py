@@ -1,4 +1,7 @@
-"""The stored form of the elements of collections and counters. `node.crdt` and `node.pages` give them their meaning."""
+"""The stored form of collections and counters. `node.crdt` and `node.pages` give it its meaning.
+
+The structs are here because the decoder of records needs them. Their tags and the order of their fields are stored.
+"""
 
 from __future__ import annotations
 
@@ -16,42 +19,43 @@ from quorate.base.ranges import COUNT_MAX, Amount, Body, Count
 _Actor = Annotated[int, Meta(ge=1)]
 _Counter = Annotated[int, Meta(ge=1, le=COUNT_MAX)]
 ElementName = Annotated[bytes, Meta(max_length=1 + ELEMENT_NAME_BYTES_MAX)]
-"""The type that an element belongs to, as one byte, and its name there (`node.crdt.elements`)."""
+"""One byte for the type of the collection, followed by the name of the member or field (`node.crdt.elements`)."""
 ElementValue = Body | Amount | None
-"""What a change can put into an element."""
+"""What a client can write into an element."""
 
 
 class Sum(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
-    """What one actor has added to an element since it last saw a reset (`node.crdt.sums`)."""
+    """A counter shard: what one actor has added to an element since it last saw a reset (`node.crdt.sums`)."""
 
     run: Count
-    """The counter of the event that began it. A plain number in an element is a sum with run 0."""
+    """The counter of the write that began the shard. A plain number in an element is a shard with `run` 0."""
     amount: Amount
 
 
 class ObservedReset(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
-    """How much of a `Sum` a write has seen."""
+    """How much of a counter shard (`Sum`) a reset has seen. Readers subtract that amount, so concurrent increments
+    survive."""
 
     name: ElementName
     actor: _Actor
     run: Count
     counter: _Counter
     time: Count
-    """These two are of the last increment that it has seen."""
+    """`counter` and `time` belong to the last increment that was seen."""
     amount: Amount
     reset: bool = True
-    """False: a checkpoint, which counts only when that increment has expired."""
+    """If False, this is only a checkpoint: it is subtracted once that increment has expired."""
 
 
 class Expiry(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
-    """When a generation of a key begins and ends (`node.expiry.key_epochs`)."""
+    """The start and the expiry of one epoch of a collection or counter (`node.expiry.key_epochs`)."""
 
     since: Count
-    """HLC time."""
+    """The HLC time at which the epoch began."""
     expiry_ms: Count
-    """Unix milliseconds; 0: never."""
+    """The Unix time at which the epoch ends; 0: never."""
     own: bool = False
-    """A command has set it, not the bucket."""
+    """True if a client has set the expiry, and False if it comes from the bucket's TTL."""
     keeps_expired: bool = False
     """The record may hold elements from before `since`."""
 
@@ -60,45 +64,47 @@ PageId = Annotated[bytes, Meta(min_length=16, max_length=16)]
 
 
 class Paged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
-    """Stands for all elements of one type, which lie in pages (`node.pages.layout`)."""
+    """Takes the place of all elements of one type when they are stored in a tree of pages (`node.pages.layout`)."""
 
     root: PageId
     order: Annotated[bytes, Meta(max_length=16)]
-    """Of a sorted set: the root of its tree by score."""
+    """The root of a sorted set's second tree, which is ordered by score. Empty for other types."""
     count: Count
-    """Of members."""
+    """The number of members."""
     size_bytes: Count
     oldest: Count
     """The HLC time of the oldest element."""
     writers: Annotated[tuple[tuple[_Actor, Count, Count], ...], Meta(max_length=1 << 20)]
-    """Each actor that has elements here, how many, and how many of them are sums."""
+    """For each actor with elements in the tree: the actor, its number of elements, and how many of those are counter
+    shards."""
     fanout: Annotated[int, Meta(ge=2, le=1_024)]
     """The average number of rows in a page."""
 
 
 CHECKPOINTS_MAX: Final = 16
-"""Of one sum. It gets several only from lifetimes that were set while its actor was out of touch."""
+"""The most checkpoints of one counter shard. Several arise only if TTLs were set while its actor was unreachable."""
 Checkpoint = tuple[_Counter, Count, Amount]
-"""The counter and HLC time of an increment, and the total of its run by then."""
+"""The counter and HLC time of an increment, and the total of its shard at that point."""
 
 
 class SumWithReset(Sum, frozen=True, tag=5):
-    """A sum with marks of its own (`node.crdt.shard_resets`). Its `amount` lacks what was reset."""
+    """A counter shard that stores its own observed reset (`node.crdt.shard_resets`). `amount` is what is left after
+    it."""
 
     total: Amount
     reset: Count = 0
     """The counter of the last increment that a reset has seen; 0: none has."""
     checkpoints: Annotated[tuple[Checkpoint, ...], Meta(max_length=CHECKPOINTS_MAX)] = ()
-    """Later than that, in their order."""
+    """The checkpoints after the reset, oldest first."""
 
 
 class ResetTree(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=6):
-    """Stands for a mark of each sum in `tree` that `seen` covers (`node.pages.mark_trees`)."""
+    """Represents an `ObservedReset` for each counter shard in `tree` that `seen` covers (`node.pages.mark_trees`)."""
 
     tree: Paged
     seen: Annotated[tuple[tuple[_Actor, _Counter], ...], Meta(max_length=1 << 20)]
     reset: bool
-    """As a mark's."""
+    """If False, they are only checkpoints, as in `ObservedReset`."""
 
 
 UnpagedValue = ElementValue | Sum | SumWithReset | ObservedReset | Expiry
@@ -106,15 +112,15 @@ StoredValue = UnpagedValue | Paged | ResetTree
 
 
 class Element(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """What one event has left in one element of a typed value: a hash's field, a set's member, a partial sum."""
+    """One version of one part of a collection or counter: a hash's field, a set's member, or a counter shard."""
 
     name: ElementName
     actor: _Actor
     counter: _Counter
     time: Count
-    """As a sibling's."""
+    """The HLC time of the write."""
     value: StoredValue = None
-    """Bytes, or None: what was assigned. A number or a `Sum`: what the actor has added here."""
+    """Bytes or None for an assignment. A number or a `Sum` for the increments of this actor."""
 
     @property
     def dot(self) -> tuple[int, int]:
@@ -124,4 +130,4 @@ class Element(msgspec.Struct, array_like=True, frozen=True, gc=False):
 Elements = tuple[Element, ...]
 CONTEXT_MARKS_MAX: Final = 4 * ELEMENTS_MAX
 PARTIAL: Final = ObservedReset(b"", 1, 0, 1, 0, 0, False)
-"""Among the marks of a context: some totals are missing. It has the form of a checkpoint."""
+"""A flag in `Context.marks`: the totals of some counter shards did not fit. It has the form of a checkpoint."""

@@ -1,18 +1,15 @@
-"""The envelope: how one record lies on a node's disk.
+"""The layout of a stored record: format (1 byte) ‖ check (8) ‖ marker (8) ‖ body.
 
-format (1 byte) ‖ check (8) ‖ marker (8) ‖ body. The body is the record's canonical encoding, the same bytes on every
-replica; the marker is the actor under which this store itself last coordinated the key, 0 if it never did
-(`causality/actor.py`), and so differs between replicas.
+The body is the encoded record, which is the same on every replica. The marker is local (`dynamo.versions.actor`).
 
 Invariants:
-- The *digest* depends on key and body only, so equal records have equal digests on every replica; and a body that
-  turns up under another key than its own is found out.
-- check = digest XOR mix(marker), where `mix` is a bijection with mix(0) = 0: no change of the marker alone, of the
-  check alone, and no change of the body that xxh3 sees, goes unnoticed. One hash of the body serves
-  as checksum and as digest.
+- The *digest* hashes the key and the body. So equal records have equal digests, and a body under a wrong key is
+  detected.
+- check = digest XOR mix(marker), where `mix` is a bijection with mix(0) = 0. So one hash of the body serves as both
+  digest and checksum, and the check covers the marker too.
 
-Rejected: a checksum beside the digest (a second pass over each value, 8 more bytes); trusting the engine's block
-checksums (they do not cover the way from the block to us, nor say which record is damaged).
+Rejected: relying on the engine's block checksums, which neither cover the path from the block to the node nor identify
+the damaged record.
 """
 
 from __future__ import annotations
@@ -25,7 +22,7 @@ from xxhash import xxh3_64_intdigest
 from quorate.base.errors import DamagedRecord
 
 _hash: Final = xxh3_64_intdigest
-"""A name that compiled code need not look up each time."""
+"""Compiled code looks up a `Final` name only once."""
 _FORMAT: Final = 1
 _HEADER: Final = Struct(">BQQ")
 _MARKER: Final = Struct(">Q")
@@ -36,13 +33,12 @@ _HASH_OF_ZERO: Final = _hash(_pack_marker(0))
 
 
 def digest_of(key: bytes, body: bytes) -> int:
-    """The version digest of the record `body` under the storage key `key`: 64 bits, equal on every replica."""
+    """The 64-bit digest of the encoded record `body` under the storage key `key`. Replicas compare records by it."""
     return _hash(body, _hash(key))
 
 
 def pack(digest: int, local_actor: int, body: bytes) -> bytes:
-    """The bytes to store for a `body` of this `digest_of`; `local_actor` is the marker, 0 if there is no actor that
-    this store can vouch for."""
+    """The bytes to store for `body`, given its `digest_of` and its marker `local_actor` (0: none)."""
     check = digest
     if local_actor:
         check ^= _mix(local_actor)
@@ -50,7 +46,7 @@ def pack(digest: int, local_actor: int, body: bytes) -> bytes:
 
 
 def unpack(key: bytes, stored: bytes) -> tuple[int, int, bytes]:
-    """(digest, marker, body) of what is stored under `key`; raises `DamagedRecord` unless every bit is as written."""
+    """The digest, marker and body in `stored`. Raises `DamagedRecord` if the checksum does not match."""
     if len(stored) <= HEADER_BYTES:
         raise _damaged(key, stored, "it is too short")
     form, check, local_actor = _HEADER.unpack_from(stored)
@@ -65,8 +61,8 @@ def unpack(key: bytes, stored: bytes) -> tuple[int, int, bytes]:
 
 
 def _mix(local_actor: int) -> int:
-    # xxh3 of eight bytes is a bijection that spreads every bit, unlike a bare multiplication, whose top bit goes
-    # nowhere else: there, two flipped bits could cancel out.
+    # xxh3 of eight bytes is a bijection that spreads every bit. With a bare multiplication, two flipped bits could
+    # cancel out.
     return _hash(_pack_marker(local_actor)) ^ _HASH_OF_ZERO
 
 

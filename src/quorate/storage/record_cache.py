@@ -1,21 +1,14 @@
 """A cache of stored records in front of the engine, bounded in bytes.
 
-A warm get of the engine costs five to ten microseconds, most of it memory that is not in the processor's cache, and
-each put or get of a client asks for a record on two or three nodes. A hit here costs a tenth of one.
+A warm read from the engine takes 5 to 10 µs, and each request reads on two or three nodes. A cache hit takes 0.1 µs.
 
-Two generations instead of a list of recent use: what is put, or found in the old generation, goes to the young one;
-whoever came last into the old one makes room first. When nobody is left there, the young generation becomes the old
-one. What is used often comes back early in each generation, so it is the last to go, and a hit in the young generation,
-which is most of them, moves nothing.
+Two dicts approximate LRU. Writes, and hits in the old dict, go to the young dict. Entries are evicted from the old one,
+newest first, and when it is empty the two swap. Popular keys enter each dict early, so they are evicted last. A hit in
+the young dict moves nothing.
 
-Invariant: what is here is what the engine will answer, once this turn's batch is written; when a batch fails, all is
-forgotten (`clear`).
+Invariant: the cache holds what the engine will hold once the queued batch is written. A failed batch clears it.
 
-Rejected: dropping an old generation as a whole. To give back 25,000 records takes ten to twenty milliseconds, in which
-no request is served: of the latencies at the 99.9th percentile those were the ones that came every four seconds.
-
-Also rejected: packing evicted records into one block of memory. It holds more small records, but warms up more slowly
-than RocksDB's block cache, which loads many records with each read.
+Rejected: dropping the old dict as a whole, because freeing 25,000 records blocks the node for 10 to 20 ms.
 """
 
 from __future__ import annotations
@@ -28,18 +21,18 @@ from msgspec.structs import astuple
 from quorate.storage.cached_record import CachedRecord
 
 Stored = tuple[int, int, bytes]
-"""(digest, local marker, body)"""
+"""A stored record: its digest, its marker and its body (`envelope`)."""
 
 ENTRY_OVERHEAD_BYTES: Final = 300
-"""What Python takes for an entry beside the key's and the body's bytes."""
+"""The memory that Python needs for an entry, in addition to its key and body."""
 
 _entry: Final[Callable[[int, int, bytes], CachedRecord]] = CachedRecord
 _fields_of: Final[Callable[[CachedRecord], Any]] = astuple
-"""Names that compiled code need not look up each time."""
+"""Compiled code looks up `Final` names only once."""
 
 
 class RecordCache:
-    """Storage key → stored record, in at most `bytes_max`."""
+    """Maps storage keys to stored records, within `bytes_max` of memory."""
 
     __slots__ = ("_bytes", "_bytes_max", "_old", "_young")
 
@@ -60,7 +53,7 @@ class RecordCache:
         return stored
 
     def put(self, key: bytes, stored: Stored) -> None:
-        """Remember `stored`; a record larger than a sixteenth of the bound is not worth the others' places."""
+        """Cache `stored`, unless it would take more than a sixteenth of the cache."""
         body_bytes = len(stored[2])
         size_bytes = body_bytes + len(key) + ENTRY_OVERHEAD_BYTES
         if size_bytes > self._bytes_max >> 4:

@@ -8,13 +8,13 @@ from quorate.base.errors import DamagedRecord
 
 
 class StoreDamage:
-    """Empty in a healthy node."""
+    """The known damage to the store's files. It is empty on a healthy node."""
 
     def __init__(self) -> None:
         self.notice = ""
         """For operators: what is damaged, and what happens next."""
         self.lost_ranges: list[tuple[bytes, bytes]] = []
-        """Storage keys with start ≤ key < end may have been lost."""
+        """Ranges of storage keys (start ≤ key < end) whose records may have been lost."""
         self.has_other_replicas: Callable[[bytes], bool] = lambda key: True
 
     def check_absent(self, key: bytes) -> None:

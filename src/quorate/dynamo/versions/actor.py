@@ -1,32 +1,23 @@
-"""Actors: under which name a store may issue dots, so that no dot is ever issued twice.
+"""Actors: the names under which a store issues dots. They ensure that no dot is ever issued twice.
 
-An actor is (member, epoch): one incarnation of one store, as far as it can vouch for its own memory. Beside each record
-the store keeps a *marker*: the oldest of its actors for which it vouches, which is to say that the record's clock
-covers every event that this member has issued for the key as the marker or as any later actor. Those actors it may go
-on with. When it cannot vouch, it mints a new epoch, which becomes the marker; the events of its former incarnations are
-then another actor's: never reissued, never claimed. It cannot vouch when
-- it holds no record of the key (a wiped disk, a dropped partition, a damaged record), or
-- the record came by replication alone, so there is no marker, or
-- the marker is of an epoch before the *floor*, which an unclean stop that may have lost writes raises, or
-- a peer's record or a context covers events of the marker or a later actor that the record does not (`remembers`).
+An actor is a member's number and an *epoch*. Beside each record, the store keeps a *marker*: the oldest of its actors
+that it can *vouch* for, meaning that the record's clock covers every write to this key by that actor and all later
+ones. A put may continue those actors. Otherwise the store mints a new epoch, which becomes the marker. It cannot vouch
+if:
+- it holds no record of the key (a wiped disk, a dropped partition, a damaged record);
+- the record came only by replication, and so has no marker;
+- the marker's epoch is below the *floor*, which rises after a crash that may have lost writes;
+- a peer's record or a context covers writes by those actors that the local record lacks (`remembers`).
 
-One store keeps several records of one key when it holds hints for several homes, or still has the record of a partition
-that moved away. Each has its own marker, and the last rule keeps them apart: an actor that was minted for one of them
-and comes to another by a merge is an event that the other did not know, so that one loses its marker.
+The last rule also separates several records of one key on one store, such as hints for different replicas.
 
-A put may not go on with an actor of which an event still stands that its writer has not seen: the context that the
-writer gets back is a version vector, and would cover that event too. It takes another actor for which
-the store vouches, and only if there is none a new one, while the marker stays. So a sibling is always the last event of
-its actor, and a clock has no more entries for one incarnation of a store than there ever were siblings at a time,
-however many writers go on side by side.
+A put does not continue an actor that has a sibling which the writer has not seen: the context in the reply would cover
+that sibling. It takes another actor (`unobstructed`). So each sibling is its actor's latest write, and a store adds no
+more entries to a clock than the key had siblings at one time.
 
-Invariants: epochs of a member only grow, over all its incarnations; an epoch is minted only below a ceiling that was
-made durable first, so a crash may waste epochs and cannot repeat one.
+A member's epochs only grow. They are reserved on disk before use, so a crash can waste epochs but not repeat one.
 
-Rejected: an epoch a key, kept with the key: it is lost with the key, and a record that a handoff merges into nothing
-then continues under dots that were already issued. Random epochs alone: nothing could be told
-about their order, so the floor could not exist, and old clock entries could not be recognised as old. The latest actor
-as the marker: two writers that each go on from their own last put would mint an epoch with every put.
+Rejected: an epoch stored with each key, which would be lost with the key; random epochs, which allow no floor.
 """
 
 from __future__ import annotations
@@ -43,8 +34,7 @@ EPOCH_MASK: Final = (1 << EPOCH_BITS) - 1
 ACTOR_MAX: Final = (1 << (MEMBER_BITS + EPOCH_BITS)) - 1
 
 EPOCH_GIVEN_MAX: Final = EPOCH_MASK - (1 << 44)
-"""No clock gives a store a later epoch to go on from, nor does a peer: those above are there to be counted through, by
-millions of restarts."""
+"""The highest epoch that a wall clock or a peer can make a store skip to. The rest is left for counting up."""
 
 BIRTH_RANDOM_BITS: Final = 7
 _BIRTH_MS_MAX: Final = EPOCH_GIVEN_MAX >> BIRTH_RANDOM_BITS
@@ -52,14 +42,14 @@ _UNIX_MS_2020: Final = 1_577_836_800_000
 
 
 def make_actor(member: int, epoch: int) -> Actor:
-    """The actor of `member` (its number in the ring, from 1) in `epoch`. Never 0, which stands for no actor."""
+    """The actor of `member` (its number in the ring, from 1) in `epoch`. It is never 0, which means "no actor"."""
     assert 1 <= member < 1 << MEMBER_BITS, "a member's number has 16 bits and starts at 1"
     assert 0 <= epoch <= EPOCH_MASK, "an epoch has 48 bits"
     return member << EPOCH_BITS | epoch
 
 
 def memberless_actor(number: int) -> Actor:
-    """An actor for records that no member has coordinated. No cluster has had as many members as its member number."""
+    """An actor for records that no member has coordinated. Its member number is higher than any real one."""
     return make_actor(0x7FFF, number & EPOCH_MASK)
 
 
@@ -73,17 +63,17 @@ def epoch_of(actor: Actor) -> int:
 
 
 def vouches(local_actor: Actor, floor_epoch: int, member: int) -> bool:
-    """May the store of `member` go on as `local_actor`, the marker beside a record it holds (0: no marker)?
+    """True if the store of `member` may continue as `local_actor`, a record's marker (0: none).
 
-    `floor_epoch` is the first epoch since this store last may have lost writes.
+    `floor_epoch` is the first epoch since the store may last have lost writes.
     """
     return local_actor >> EPOCH_BITS == member and local_actor & EPOCH_MASK >= floor_epoch and local_actor != 0
 
 
 def remembers(marker: Actor, known: VersionVector, told: VersionVector) -> bool:
-    """Does `known`, the clock of the record beside `marker`, cover all that `told` has of the marker and later actors?
+    """True if the local clock `known` covers all writes in `told` by `marker` and by this member's later actors.
 
-    If it does not, this store has issued events that the record has forgotten, or never knew.
+    If not, the store has issued dots that its record lacks, and continuing the actor could issue them again.
     """
     end = (marker >> EPOCH_BITS) + 1 << EPOCH_BITS
     for actor, counter in told.items():  # noqa: SIM110 - as in `version_vectors`
@@ -93,8 +83,7 @@ def remembers(marker: Actor, known: VersionVector, told: VersionVector) -> bool:
 
 
 def unobstructed(marker: Actor, record: Record, seen: VersionVector) -> Actor:
-    """An actor to go on with for a writer that has seen `seen`: the marker or a later one, of which no event stands in
-    `record` that the writer has not seen. 0: there is none."""
+    """The marker, or a later actor of this store, that has no write in `record` beyond `seen`. 0 if there is none."""
     obstructed = [s.actor for s in record.siblings if end_of_block(seen.get(s.actor, 0)) < s.counter]
     if record.elements:
         obstructed += [
@@ -110,11 +99,11 @@ def unobstructed(marker: Actor, record: Record, seen: VersionVector) -> Actor:
 
 
 def first_epoch(wall_ms: int, random_bits: int) -> int:
-    """Where a fresh store's epochs begin: milliseconds since 2020 << 7 | 7 random bits.
+    """The first epoch of a new store: milliseconds since 2020, followed by 7 random bits.
 
-    A wiped disk takes the counter with it, so the beginning comes from the clock: it lies above every epoch of the
-    former incarnation unless that minted more than 128 a millisecond throughout, or the clock has been set back since;
-    for that case there are the random bits. Raises `StartupError` if the clock cannot be right.
+    A wiped disk loses its epoch counter, so the wall clock provides a start above all earlier epochs. That fails only
+    if the store minted over 128 epochs per millisecond, or the clock was set back, which the random bits guard against.
+    Raises `StartupError` if the clock is clearly wrong.
     """
     since_2020_ms = wall_ms - _UNIX_MS_2020
     if not 0 <= since_2020_ms < _BIRTH_MS_MAX:
@@ -126,19 +115,19 @@ def first_epoch(wall_ms: int, random_bits: int) -> int:
 
 
 class EpochCounter:
-    """The node-wide source of epochs. Pure: the caller makes each reserved ceiling durable before it mints below it."""
+    """Counts a node's epochs. The caller stores each reserved ceiling durably before it mints below it."""
 
     __slots__ = ("_ceiling", "_member", "_next")
 
     def __init__(self, member: int, next_epoch: int) -> None:
-        """`next_epoch`: the ceiling that was last made durable, or `first_epoch` for a fresh store."""
+        """`next_epoch` is the last durable ceiling, or `first_epoch` for a new store."""
         self._member = member
         self._next = next_epoch
         self._ceiling = next_epoch
 
     @property
     def next_epoch(self) -> int:
-        """The epoch that will be minted next; as a floor, it distrusts every marker made so far."""
+        """The epoch that will be minted next."""
         return self._next
 
     @property
@@ -147,18 +136,18 @@ class EpochCounter:
         return self._ceiling
 
     def needs_reservation(self, margin: int) -> bool:
-        """Are fewer than `margin` epochs left below the ceiling?"""
+        """True if fewer than `margin` reserved epochs are left."""
         return self._ceiling - self._next < margin
 
     def reserve(self, count: int) -> int:
-        """Raise the ceiling by `count` and return it: it must be durable before `mint` is called again."""
+        """Raise the ceiling by `count`, and return it. It must be durable before the next call of `mint`."""
         assert count >= 1
         self._ceiling += count
         assert self._ceiling <= EPOCH_MASK, "epochs are used up"
         return self._ceiling
 
     def mint(self) -> Actor:
-        """An actor that this member has never been."""
+        """Return an actor that this member has never used."""
         assert self._next < self._ceiling, "an epoch is reserved durably before it is minted"
         epoch = self._next
         self._next = epoch + 1

@@ -1,13 +1,9 @@
-"""Several siblings of one actor, in an encoding that allows only one.
+"""A detail of the encoding, for records that the first release (data format 1) wrote.
 
-In data format 1, concurrent writes through one node were events of the same actor. They have to keep that actor: a
-replica that has replaced them says so only by its clock entry for the actor, and so does a client's context.
-
-The encoding of format 2 allows one sibling for each actor, and its decoders refuse other records. So such a sibling is
-encoded under an *alias*: an actor of member 0, which no member has, derived from the sibling's dot. The alias has an
-entry in the clock, where it stays. Decoding gives the sibling its real actor back.
-
-New writes never create aliases (`causality.actor.unobstructed`).
+There, concurrent writes through one node shared an actor. They must keep it, because clocks and contexts cover them by
+that actor. But today's encoding allows only one sibling per actor. So such a sibling is encoded under an *alias*: an
+actor of the nonexistent member 0, derived from the sibling's dot. The alias keeps an entry in the clock, and decoding
+restores the real actor. New writes never create aliases.
 """
 
 from __future__ import annotations
@@ -20,7 +16,7 @@ from xxhash import xxh3_64_intdigest
 from quorate.dynamo.versions.record_types import Record, Sibling, VersionVector
 
 ALIAS_END: Final = 1 << 48
-"""Aliases are below this, and the actors of members are not. So aliases come first in a clock and among siblings."""
+"""Aliases are below this number and real actors are not, so aliases sort first."""
 
 
 def alias_of(actor: int, counter: int) -> int:
@@ -28,7 +24,7 @@ def alias_of(actor: int, counter: int) -> int:
 
 
 def aliased(clock: VersionVector, siblings: list[Sibling]) -> list[Sibling]:
-    """`siblings` as they are encoded: each under its alias, if `clock` has one. The clock must be in order."""
+    """`siblings` as they are encoded: each under its alias, if the sorted `clock` has one for it."""
     for first in clock:
         if first >= ALIAS_END:
             return siblings

@@ -1,16 +1,12 @@
-"""Minting of epochs: the node-wide counter, and how it stays ahead of every crash, and of every copy of its store.
+"""Keeps a store's epoch counter (`actor`) on disk, so that no crash or restored copy makes it repeat an epoch.
 
-An epoch may be used only when the disk already says that it is used up. So the store reserves a block of epochs,
-synced, before the first of them is minted; after any stop the counter goes on above the last reserved block. A store
-that is an older copy of itself does not know what its later incarnation has reserved, nor does a fresh one, so each
-incarnation begins where the clock says, if that is higher (`first_epoch`).
+The store reserves a block of epochs with an fsync before it uses the first, and resumes above that block after a
+restart. A new store or an old copy cannot know what was reserved since, so the counter also starts no lower than the
+wall clock (`first_epoch`). If the stored counter is damaged, the node refuses to start.
 
-A damaged counter is never believed: one flipped bit could make it smaller, and every dot after it one that was issued
-before. The node then does not start, and says why.
-
-The floor is the oldest epoch that the store vouches for. It is raised, durably, when the store is opened and may have
-forgotten writes: the machine went down, or this is a copy of a store that was in use, or one that was set back. A store
-that was closed properly, and may be a copy of all that, raises it until its peers say that it is not (`incarnations`).
+The *floor* is the oldest epoch that the store vouches for. It rises when the store opens and may have lost writes:
+after a power failure, or if it is a copy. If only the peers can tell whether it is a copy, the floor rises until they
+have confirmed that it is not.
 """
 
 from __future__ import annotations
@@ -27,7 +23,7 @@ from quorate.storage.documents import load, sealed
 EPOCH_KEY = b"epochs"
 EPOCHS_PER_BLOCK = 65_536
 EPOCHS_SKIPPED_MAX = 131_072
-"""By a store that may be a copy, so that two copies go on in different places."""
+"""A store that may be a copy skips a random number of epochs up to this, so that two copies use different ones."""
 EPOCHS_MARGIN = 32_768
 
 
@@ -35,7 +31,7 @@ class _Persisted(msgspec.Struct, array_like=True):
     ceiling: int
     floor: int
     former_floor: int = 0
-    """What the floor is again once the peers know of no later incarnation of this store; 0: it stays."""
+    """The floor to return to once the peers confirm that this store is not an old copy. 0: the floor stays."""
 
 
 class Epochs:
@@ -51,7 +47,7 @@ class Epochs:
         self._on_failure = on_failure
         self._reserving = False
         self._ceiling = 0
-        """What is written."""
+        """The highest ceiling that has been written to the engine."""
         self._former_floor = 0
         self._ready: Callable[[], None] = _nothing
         raw = load(engine, EPOCH_KEY)
@@ -66,8 +62,8 @@ class Epochs:
         self._counter = EpochCounter(member, self.born)
 
     def _judge(self, report: OpenReport, ceiling: int) -> None:
-        """Raise the floor if this store may have forgotten events, and write that down before any sync settles what
-        the report says."""
+        """Raise the floor if this store may have lost writes. Write it now, because the next fsync erases the
+        evidence."""
         if report.may_have_lost_writes or report.witness == Witness.DISAGREES:
             self.floor, self._former_floor = self.born, 0
         elif report.witness == Witness.SILENT:
@@ -77,12 +73,12 @@ class Epochs:
         self._write(ceiling)
 
     def start(self, ready: Callable[[], None]) -> None:
-        """Reserve the first block; `ready` is called when it is on the disk."""
+        """Reserve the first block of epochs, and call `ready` when the reservation is on disk."""
         self._ready = ready
         self._reserve()
 
     def mint(self) -> int:
-        """A new actor. Raises `Overloaded` if the next block is not reserved yet."""
+        """Return a new actor. Raises `Overloaded` if no reserved epoch is left."""
         if self._counter.needs_reservation(EPOCHS_MARGIN):
             if not self._reserving:
                 self._reserve()
@@ -91,7 +87,7 @@ class Epochs:
         return self._counter.mint()
 
     def vouch(self) -> None:
-        """This store is the latest state of itself: its markers of before count again."""
+        """Trust the old markers again: the peers have confirmed that this store is not an old copy."""
         if self._former_floor:
             self.floor, self._former_floor = self._former_floor, 0
             try:
@@ -100,8 +96,10 @@ class Epochs:
                 self._on_failure(error)
 
     def distrust(self, known_epoch: int) -> int:
-        """This store has forgotten an incarnation that minted `known_epoch`, or more: trust no marker, and go on above
-        all that may have been used. Returns the next epoch."""
+        """Trust no marker, and skip all epochs that may have been used. Returns the next epoch.
+
+        Call this when the store turns out to be an old copy: a peer has seen it use `known_epoch`.
+        """
         above = self._above(max(known_epoch, self._counter.ceiling), certain=False)
         self._counter = EpochCounter(self._member, above)
         self.born = self.floor = above
@@ -110,10 +108,11 @@ class Epochs:
         return above
 
     def pass_over(self, known_epoch: int, done: Callable[[], None]) -> None:
-        """Records of another cluster come in, whose member with this one's number has used epochs up to `known_epoch`,
-        and may have used others until now. Use none of them from the call of `done` on, unless the disk has failed.
+        """Skip the epochs that another cluster's member with the same number may have used: at least up to
+        `known_epoch`.
 
-        Until then the old epochs are used, so no put has to wait for the disk.
+        A restore calls this before it stores that cluster's records. The old epochs stay in use until `done` is called,
+        so no put waits for the disk. `done` is also called if the disk fails.
         """
         counter = EpochCounter(self._member, self._above(max(known_epoch, self._ceiling), certain=False))
 
@@ -127,26 +126,25 @@ class Epochs:
 
     @property
     def reserved(self) -> int:
-        """Above every epoch that this store has used."""
+        """An epoch above all that this store has used."""
         return self._ceiling
 
     def _above(self, ceiling: int, certain: bool) -> int:
-        """Where to go on after an incarnation that had reserved epochs up to `ceiling`, and was the last one if that is
-        `certain`."""
+        """The epoch to resume at, after epochs up to `ceiling` were reserved. `certain`: no copy has reserved more."""
         if not certain:
-            # Should the clock be behind, the random part keeps two copies of one store apart.
+            # The random part keeps two copies of one store apart, even if the wall clock is behind.
             ceiling += self._rng.below(EPOCHS_SKIPPED_MAX)
         try:
             return max(ceiling, first_epoch(self._clock.wall_ms(), self._rng.below(1 << BIRTH_RANDOM_BITS)))
         except StartupError:
-            return ceiling  # Only a new store needs a clock that is right.
+            return ceiling  # Only a new store needs a correct wall clock.
 
     def _reserve(self) -> None:
         self._reserving = True
         counter = self._counter
 
         def reserved(durable: bool) -> None:
-            if durable and counter is self._counter:  # Else another has taken its place since.
+            if durable and counter is self._counter:  # The counter may have been replaced since.
                 self._reserving = False
                 counter.reserve(EPOCHS_PER_BLOCK)
                 ready, self._ready = self._ready, _nothing
@@ -155,7 +153,7 @@ class Epochs:
         self._make_durable(counter.ceiling + EPOCHS_PER_BLOCK, reserved)
 
     def _make_durable(self, ceiling: int, done: Callable[[bool], None]) -> None:
-        """Bring a new ceiling to the disk; `done(durable)` follows."""
+        """Write and sync a new ceiling, then call `done(durable)`."""
 
         def synced(error: StorageError | None) -> None:
             if error is not None:

@@ -1,16 +1,10 @@
-"""The record: what a replica stores and sends for one key.
+"""Encodes and decodes records (`record_types`). The same bytes are stored and sent.
 
-A record is a dotted version vector set: the siblings, each with its dot, and one version vector (`clock`) that covers
-every event this record has ever heard of. An event that the clock covers and that is not among the siblings has been
-overwritten. Records are immutable values; `quorate.core.causality` has the operations.
-
-Invariants (`decode_record` refuses what breaks the first, `check` asserts them all):
-- siblings have an actor each, and are in the order of their dots. A sibling is the last event of its actor that the
-  clock covers, unless there are elements, or were. Siblings from data format 1 may share an actor, except in the
-  encoding (`dynamo.versions.aliases`);
-- an event's HLC time is greater than that of every event in its causal past, so last-write-wins never contradicts
-  causality, and its merge is associative;
-- the encoding is canonical: equal records have equal bytes, so a hash of the bytes is the record's digest.
+Invariants:
+- Siblings are sorted by dot, the clock covers them, and each has its own actor (but see `aliases`). `decode_record`
+  refuses other records.
+- A sibling is the latest write of its actor, unless the key has or had elements.
+- The encoding is canonical: equal records have equal bytes, so replicas can compare hashes of the bytes.
 """
 
 from __future__ import annotations
@@ -65,7 +59,7 @@ _decode: Final = msgspec.msgpack.Decoder(Record).decode
 
 
 def encode_record(record: Record) -> bytes:
-    """The canonical bytes of a record: its clock goes in the order of the actors."""
+    """The canonical bytes of a record, with its clock sorted by actor."""
     clock = record.clock
     if len(clock) > 1 and not in_order(clock):
         clock = dict(sorted(clock.items()))
@@ -78,7 +72,7 @@ def encode_record(record: Record) -> bytes:
 
 
 def in_order(clock: VersionVector) -> bool:
-    """Do the entries go in the order of the actors? Nearly always: most come from a record that was decoded."""
+    """True if `clock` is sorted by actor. It usually is, because most clocks come from decoded records."""
     last = 0
     for actor in clock:
         if actor < last:
@@ -88,7 +82,7 @@ def in_order(clock: VersionVector) -> bool:
 
 
 def decode_record(body: bytes) -> Record:
-    """The record in `body`; raises `msgspec.DecodeError` if it is none."""
+    """Raises `msgspec.DecodeError` if `body` is not a valid record."""
     try:
         record: Record = _decode(body)
     except (UnicodeDecodeError, RecursionError) as error:
@@ -99,7 +93,7 @@ def decode_record(body: bytes) -> Record:
 
 
 def refuse_contradictions(record: Record) -> None:
-    """Raise `msgspec.DecodeError` if the parts of a decoded record do not fit together."""
+    """Raise `msgspec.DecodeError` if siblings or elements are out of order, or the clock does not cover them."""
     clock, last = record.clock, 0
     for sibling in record.siblings:
         actor = sibling.actor
@@ -112,8 +106,7 @@ def refuse_contradictions(record: Record) -> None:
 
 
 def _are_in_order(elements: Elements, clock: VersionVector) -> bool:
-    """Nearly all have names of their own, and then their dots need not be compared. Every replica does this with every
-    write, so it counts."""
+    """True if `elements` are sorted by name and dot, and `clock` covers them. Every replicated write runs this loop."""
     last_name, last = b"", None
     last_actor = known = 0
     for element in elements:
@@ -129,7 +122,7 @@ def _are_in_order(elements: Elements, clock: VersionVector) -> bool:
 
 
 def record_of_peer(body: bytes) -> Record:
-    """The record that a peer has sent; raises `PeerError` if it is none."""
+    """Decode a record that a peer has sent. Raises `PeerError` if it is invalid."""
     try:
         return decode_record(body)
     except msgspec.DecodeError as error:

@@ -1,8 +1,8 @@
-"""The types that records are made of; `quorate.dynamo.versions.record` says what they mean, and has what is done with
-them.
+"""What a replica stores for a key (`Record`, `Sibling`), and what a client has seen of it (`Context`).
 
-They stand apart because they are msgspec structs, whose options (arrays on the wire, no garbage collection) an
-extension module cannot carry, while the rest of `record` is compiled (`quorate._compiled`).
+The first fields of each struct are the paper's. The later ones serve features in `node/`, and can be skipped at a first
+reading. Structs are encoded as arrays, so the order of their fields is part of the stored format. They have a module of
+their own because compiled modules cannot define structs.
 """
 
 from __future__ import annotations
@@ -27,32 +27,30 @@ from quorate.storage.element_types import (
 )
 
 Actor = Annotated[int, Meta(ge=1)]
-"""member number (16 bits) ‖ epoch (48 bits): one incarnation of one store, as far as it can vouch for its own
-memory."""
+"""The name under which a store issues dots: its member number (16 bits) and an epoch (48 bits). See `actor`."""
 
 Counter = Annotated[int, Meta(ge=1, le=COUNT_MAX)]
 
 Dot = tuple[Actor, Counter]
-"""One event: the counter-th put that `actor` coordinated for this key. Counters start at 1."""
+"""Identifies one write to a key: the actor that coordinated it, and that actor's counter for the key."""
 
 VersionVector = dict[Actor, Counter]
-"""A version vector: how many events of each actor are known. One entry per actor, never per client."""
+"""The highest known counter of each actor. Actors are nodes, so the size does not depend on the number of clients."""
 
 Operations = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_MAX + READ_OPERATIONS_MIN)]
-"""Clients' operation ids."""
+"""Operation ids: numbers that clients attach to writes, so that retries can be recognised."""
 Ended = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_CEILING)]
 
 VALUE: Final = 0
 TOMBSTONE: Final = 1
 BLIND: Final = 1
-"""Added to the `kind` of a value that was written without a context. Never to `VALUE` itself."""
+"""A flag in `kind`: the value was written without a context. It is never added to a bare `VALUE`."""
 BY_BUCKET: Final = 2
-"""In the `kind` of a value whose expiry comes from the bucket's `ttl`; added again if a shorter `ttl` replaces it. It
- can stand beside `EXPIRY_CHANGED`, which then counts the changes of the value's origin."""
+"""A step in `kind`: the expiry comes from the bucket's TTL. It is added again when a shorter bucket TTL applies."""
 EXPIRY_CHANGED: Final = 1 << 8
-"""What each change of a value's lifetime adds to its `kind`: of two copies, the one with the later change counts."""
+"""A step in `kind` for each change of the value's expiry by a client. Of two copies, the higher `kind` wins."""
 KIND_MAX: Final = 1 << 62
-"""No value's lifetime was changed so often."""
+"""An upper bound that no real value's `kind` reaches."""
 
 
 class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -61,77 +59,89 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     actor: Actor
     counter: Counter
     time: Count
-    """HLC time: Unix milliseconds << 16 | logical."""
+    """The time of the write, from the hybrid logical clock."""
     value: Body
     content_type: Annotated[str, Meta(max_length=CONTENT_TYPE_BYTES_MAX)] = ""
     """Empty means application/octet-stream."""
     kind: Annotated[int, Meta(ge=0, le=KIND_MAX)] = VALUE
-    """`TOMBSTONE`, or a value: `VALUE` or `BY_BUCKET`, `EXPIRY_CHANGED` for each change by a command, and `BLIND`."""
+    """`TOMBSTONE`, or for a value the sum of `VALUE`, `BLIND`, and steps of `BY_BUCKET` and `EXPIRY_CHANGED`."""
     expiry_ms: Count = 0
-    """Unix milliseconds after which the value counts as deleted; 0: never. Of a tombstone: when it was written, if its
-    `time` is backdated (`node.buckets.conversion_rules`)."""
+    """The Unix time at which the value expires; 0: never. A tombstone whose `time` is backdated keeps its real time
+    here (`node.buckets.conversion_rules`)."""
     operation: Hash = 0
-    """The client's operation id (0: none): siblings of one operation are one write that was retried."""
+    """The client's operation id, or 0. Siblings with the same id are attempts at one write."""
     ended: Ended = ()
-    """Retried operations that have come to their end: what this event has replaced, itself or through what it replaced,
-    and its own if it was retried. Another attempt at one of them that turns up counts for nothing."""
+    """Operations whose other attempts must be ignored (`node.retries.attempts`): retried writes that this one has
+    replaced, directly or indirectly, and its own if it is a retry. `node.versions.losers` and `node.retries.retention`
+    add flags."""
     deleted: Operations = ()
-    """Of a delete: the operations that had written what it has replaced itself. A retry may be under way.
-
-    A value holds its `origin` here, and a stamp after it (`node.expiry.origins`), because a
-    further field would change the encoding of every record."""
-
-    @property
-    def origin(self) -> tuple[int, ...]:
-        """Whose lifetime this value has kept (`node.expiry.origins`). Empty: it began a lifetime of its own."""
-        return () if self.kind == TOMBSTONE else self.deleted[:2]
+    """Read this through `ends`, `origin` and `stamp`. Tombstones and values use it for different things, because
+    another field would change the encoding of every record."""
 
     @property
     def dot(self) -> Dot:
         return (self.actor, self.counter)
 
     @property
+    def origin(self) -> tuple[int, ...]:
+        """Identifies the write whose expiry this value has kept (`node.expiry.origins`). Empty if it has its own."""
+        return () if self.kind == TOMBSTONE else self.deleted[:2]
+
+    @property
+    def stamp(self) -> tuple[int, ...]:
+        """The two times that order changes of a kept expiry (`node.expiry.origins.Stamp`). Empty if it has none."""
+        return self.deleted[2:] if self.kind != TOMBSTONE and len(self.deleted) == 4 else ()
+
+    def with_origin(self, origin: tuple[int, ...], stamp: tuple[int, ...]) -> Sibling:
+        """A copy of this value with the given `origin` and `stamp`."""
+        return msgspec.structs.replace(self, deleted=(*origin, *stamp))
+
+    @property
     def ends(self) -> tuple[int, ...]:
-        """All operations that have ended, as far as this event tells."""
+        """All operations that this write has ended. A tombstone also ends those whose values it has replaced
+        directly."""
         return self.ended + self.deleted if self.kind == TOMBSTONE else self.ended
 
 
 class Record(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """All that a replica holds of one key. Records are immutable."""
+
     clock: VersionVector
+    """Covers every write that this record knows, including the overwritten ones."""
     siblings: list[Sibling]
-    """Of the value as a whole, tombstones included."""
+    """The concurrent versions of the key, tombstones included, sorted by dot."""
     elements: Elements = ()
-    """In the order of their names, then dots; several of one name are concurrent."""
+    """The members of a collection, or the parts of a counter, sorted by name and dot."""
 
 
 class RecordHead(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A record without its elements, which a decoder then skips."""
+    """The first fields of a record. Decoding it skips the clock and the elements."""
 
     clock: msgspec.Raw
     siblings: list[Sibling]
 
 
 class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """What a client has seen of one key: the clock of what it read or wrote, and the latest HLC time there."""
+    """What a client has seen of one key: a clock, and the latest time of the writes that it covers."""
 
     clock: VersionVector
     time: Count = 0
     key_hash: Hash = 0
-    """Which key it belongs to (`keyspace.key_hash`); 0: not known."""
+    """The hash of the key that the context belongs to, or 0 if that is unknown."""
     ended: Ended = ()
-    """Operations that had ended there (`Sibling.ended`)."""
+    """The entries of `Sibling.ended` in what was read. A put with this context carries them on."""
     marks: Annotated[tuple[ObservedReset, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
-    """How much of each partial sum it has seen: a put with this context resets that much (`node.crdt.sums`)."""
+    """How much of each counter shard was read. A put with this context resets that much (`node.crdt.sums`)."""
     shown: Annotated[tuple[Actor, ...], Meta(max_length=CONTEXT_ENTRIES_MAX)] | None = None
-    """The actors of the siblings that it has seen. The other events in `clock` had been replaced, so it does not cover
-    their second rounds. None: all actors. Nodes up to 0.6.0 ignore this field, and the later ones."""
+    """The actors of the siblings that were read; None: all actors. The other writes in `clock` had been overwritten, so
+    the context does not cover their second rounds."""
     operations: Operations = ()
-    """The operation ids of those siblings. A write with this context also ends their other attempts."""
+    """The operation ids of the siblings that were read. A put with this context also ends their other attempts."""
     since: Count = 0
-    """Of a key with elements: what was written before this HLC time had expired, and stays (`node.expiry.unread`)."""
+    """If the key has elements: writes before this time had expired, and a put leaves them (`node.expiry.unread`)."""
     unread: Annotated[tuple[Actor, ...], Meta(max_length=CONTEXT_ENTRIES_MAX)] = ()
-    """Of a key without elements: the actors whose last values had expired, and stay."""
+    """If the key has no elements: the actors whose values had expired. A put leaves those values."""
 
 
 EMPTY_CONTEXT: Final = Context({}, 0)
-"""Of a writer that has seen nothing: what it puts stands beside everything there is."""
+"""The context of a writer that has seen nothing. Its put replaces nothing, and becomes a sibling."""

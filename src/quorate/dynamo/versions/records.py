@@ -1,10 +1,10 @@
-"""The records of this node: reading, merging and writing them. `new_versions` makes those that are merged and written.
+"""A replica's records: reading them, merging peers' records into them, and writing them.
 
-Every stored record carries a local marker: the oldest actor of this store for which it vouches, or 0. The marker never
-travels.
-
-Invariants: a merge never loses a sibling or a clock entry; a merge mints no versions; a damaged record is reported and
-treated as not there, never returned; the hash trees know of every change.
+Invariants:
+- A merge loses no sibling and no clock entry, and creates no version.
+- A damaged record is reported, and never returned.
+- Every change updates the hash trees.
+- The marker beside each record (`actor`) never leaves this node.
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ log: Final = logging.getLogger(__name__)
 
 
 Previous = tuple[Record | None, int, int]
-"""What a node holds of a key before a put: the record, its marker, and its digest (or `NO_PREVIOUS`)."""
+"""What a put builds on: the local record, its marker, and its digest (`NO_PREVIOUS` if it is damaged)."""
 CommitCallback = Callable[[Any, bool], None]
 
 
 class RecordStore:
-    """Records by storage key, through the commit queue."""
+    """Reads and writes records by storage key. Each write ends with a call of `callback(argument, durable)`."""
 
     # Old names of attributes of `NodeStorage`, until their users have moved.
     recent: RecentOperations
@@ -70,9 +70,9 @@ class RecordStore:
         self.damage = StoreDamage()
 
     def read(self, key: bytes, remember: bool = True) -> Stored | None:
-        """What is stored under `key`, checked. Raises `DamagedRecord`, `StorageError`.
+        """Read a record and verify its checksum. Raises `DamagedRecord`, `StorageError`.
 
-        `remember` false: do not let it push out of the cache what clients use.
+        Background work passes `remember=False`, so that it does not evict clients' records from the cache.
         """
         found = self._cache.get(key)
         if found is not None:
@@ -88,8 +88,7 @@ class RecordStore:
         return found
 
     def read_many(self, keys: list[bytes]) -> list[Stored | None]:
-        """What is stored under each key, for background work: it bypasses the cache, and a damaged record counts as
-        absent. Raises `StorageError`."""
+        """Read many records, bypassing the cache. A damaged record counts as absent. Raises `StorageError`."""
         found: list[Stored | None] = []
         for place, stored in enumerate(self._commits.get_many(keys)):
             try:
@@ -109,19 +108,21 @@ class RecordStore:
         return found
 
     def read_written(self, key: bytes, remember: bool = True) -> Stored | None:
-        """As `read`, for whoever shows it to somebody else: a kill does not take it back any more."""
+        """Like `read`, but a queued write of the key goes to the engine first. Use it for a record that leaves this
+        node."""
         self._commits.write_if_queued(key)
         return self.read(key, remember)
 
     def on_damaged(self, key: bytes) -> None:
-        """What is stored under `key` does not match its checksum: it counts as lost, in the hash trees too."""
+        """Report that the record under `key` has failed its checksum. The hash trees drop it, so that repair restores
+        it."""
         self._count("records_damaged")
         self._cache.forget(key)
         if self._trees.found_damaged(key):
             log.error("a stored record is damaged; another replica restores it if it can (key %r)", key)
 
     def previous(self, key: bytes) -> Previous:
-        """What a put of `key` builds on here: nothing if it is absent or damaged. Raises `StorageError`."""
+        """What a put of `key` builds on. A damaged record counts as absent. Raises `StorageError`."""
         try:
             stored = self.read(key)
         except DamagedRecord:
@@ -131,8 +132,7 @@ class RecordStore:
         return self._readable(key, stored[2]), stored[1], stored[0]
 
     def _readable(self, key: bytes, body: bytes) -> Record | None:
-        """The stored record in `body`. None if it is whole by its checksum and yet no record: something else was stored
-        under the key, which the next write replaces."""
+        """Decode a stored record. None if it has a valid checksum but cannot be decoded; the next write replaces it."""
         try:
             return self._values.decode(key, body)
         except msgspec.DecodeError as error:
@@ -150,23 +150,24 @@ class RecordStore:
         argument: Any,
         replaced: int,
     ) -> None:
-        """Queue the write of a record that `coordinate` or `merge` made.
+        """Queue the write of an encoded record.
 
-        `replaced`: the digest of what `read` or `previous` has just found under `key`; `ABSENT_DIGEST` or `NO_PREVIOUS`
-        if that was nothing or damaged.
+        `replaced` is the digest that `read` or `previous` has just returned for `key`, or `ABSENT_DIGEST` or
+        `NO_PREVIOUS` if the record was absent or damaged.
         """
         self.queue(key, body, marker, replaced)
         self._commits.wait(synced, callback, argument)
 
     def queue(self, key: bytes, body: bytes, marker: int, replaced: int) -> None:
-        """As `write`, where one `CommitQueue.wait` follows for many records."""
+        """Like `write`, but without a callback: one `CommitQueue.wait` can follow for many records."""
         digest = digest_of(key, body)
         self._trees.update(key, digest ^ replaced if replaced != NO_PREVIOUS else digest)
         self._cache.put(key, (digest, marker, body))
         self._commits.queue(key, pack(digest, marker, body))
 
     def take_next(self, key: bytes, body: bytes, previous_digest: int) -> bool:
-        """Queue a peer's record if it has no elements and directly follows the local one. False: it needs `merge`.
+        """Queue a peer's record if it directly follows the local one and has no elements. Returns False if it needs
+        `merge`.
 
         Raises `PeerError`.
         """
@@ -197,13 +198,13 @@ class RecordStore:
         is_record: bool = False,
         may_wait: bool = False,
     ) -> None:
-        """Sync a peer's record into the local one; `callback(argument, durable)` follows. Raises `PeerError`, and
-        `PagesMissing` before it has changed anything.
+        """Merge a peer's encoded record into the local one. Raises `PeerError` or `StorageError` before it changes
+        anything.
 
-        `previous_digest`: see `messages.Write`. `contested`: the writer, who has sent these `flags`, has to know what
-        else there is. If there is anything (`dynamo.quorum.second_round`), `contested((argument, that), durable)`
-        follows instead. `is_record`: `body` was made of the record before and need not be decoded to be trusted.
-        `may_wait`: raise `LongMerge` rather than hold up the node.
+        If the local record has `previous_digest`, the peer's directly follows it, and is stored without a merge. If
+        `Values.conflict` finds a conflict for these `flags`, `contested((argument, conflict), durable)` replaces the
+        callback. `is_record`: `body` is known to be valid. `may_wait`: the caller can repeat the call later, so a long
+        merge is refused.
         """
         theirs = None if is_record and not self._values.must_decode(body) else record_of_peer(body)
         if theirs is not None:
@@ -249,7 +250,7 @@ class RecordStore:
         contested: CommitCallback | None,
         flags: int,
     ) -> None:
-        """The rest of `merge` where this node holds something: `theirs` is what `body` says."""
+        """The part of `merge` for a key that has a local record. `theirs` is `body`, decoded."""
         replaced, marker, mine_body = stored
         if mine_body == body:
             self._commits.wait(synced, callback, argument)
@@ -269,18 +270,18 @@ class RecordStore:
             if body == mine_body:
                 self._commits.wait(synced, callback, argument)
                 return
-            merged = theirs  # What is stored is equal and has other bytes, which no exchange would make alike.
+            merged = theirs  # Rewrite a non-canonical encoding, or the digests never converge.
         if marker and not remembers(marker, mine.clock, merged.clock):
-            # A peer remembers an event of ours that we do not: this store cannot vouch for the actor any more.
+            # The peer has a write by this store that the local record lacks, so the actor must not be continued.
             self._count("actors_disowned")
             marker = 0
         merged_body = body if merged is theirs else encode_record(merged)
         self.write(key, merged_body, marker, synced, callback, argument, replaced)
 
     def remove(self, key: bytes, digest: int, callback: CommitCallback, argument: Any) -> bool:
-        """Remove the stored record if it is whole and exactly the one with `digest`; `callback(argument, durable)`.
+        """Remove the record if it is undamaged and has `digest`. Otherwise return False, without calling back.
 
-        False if it is not: then nothing is done, and nobody called. Raises `StorageError`.
+        Raises `StorageError`.
         """
         try:
             stored = self.read(key)
@@ -292,23 +293,22 @@ class RecordStore:
         return True
 
     def remove_read(self, key: bytes, stored: Stored, callback: CommitCallback, argument: Any) -> None:
-        """Remove the record that `read` or `read_many` has just returned; `callback(argument, durable)` follows."""
+        """Remove the record that `read` or `read_many` has just returned."""
         self._trees.update(key, stored[0])
         self._cache.forget(key)
         self._commits.put(key, None, False, callback, argument)
 
     def remove_damaged(self, key: bytes) -> None:
-        """Remove the bytes of a record that is known to be damaged (see `damage`); any other stays."""
+        """Remove the record under `key` if it is known to be damaged."""
         if self._trees.counts_as_absent(key):
             self._trees.update(key, 0)
             self._cache.forget(key)
             self._commits.put(key, None, False, lambda argument, durable: None, None)
 
     def replace_collected(self, key: bytes, digest: int, body: bytes, callback: CommitCallback, argument: Any) -> bool:
-        """Put `body`, which `node.tombstones.rules` made of it, in the place of the stored record if that is whole
-        and exactly the one with `digest`. As `remove` otherwise.
+        """Like `remove`, but store `body` instead: the same record without its collected tombstones.
 
-        Its marker stays: the clock is the same, so this store still remembers every event of its own.
+        The clock is unchanged, so the marker stays valid.
         """
         try:
             stored = self.read(key)
@@ -320,7 +320,7 @@ class RecordStore:
         return True
 
     def observe(self, record: Record) -> None:
-        """Let the hybrid clock follow the times of a peer's record, if they are not too far ahead."""
+        """Advance the hybrid logical clock to the times in a peer's record, unless they are too far ahead."""
         for sibling in record.siblings:
             if not self._hybrid_clock.observe(sibling.time, self._clock.wall_ms()):
                 self._count("clock_skew_refused")

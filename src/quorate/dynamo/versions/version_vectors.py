@@ -1,20 +1,13 @@
-"""Version vectors: how much of every actor's history is known, as one number per actor.
+"""Version vectors: for each actor, the highest counter that is known.
 
-An actor numbers its events upwards, and a vector that holds (actor, n) knows all of them up to n: no gaps, because a
-coordinator sends whole records, never single events. So comparing two histories is comparing numbers.
+A vector with the entry (actor, n) covers all of that actor's writes up to n. There are no gaps, because replicas send
+whole records. Unknown actors have no entry, so equal histories are equal dicts. A vector in a record or a context is
+never changed in place.
 
-Each put takes a block of numbers: its event has the first, and if it has to go on as a later event, that has the next
-(`dynamo.quorum.second_round`). They are one write with one value, so a writer who has seen one of them replaces the
-other as well, if its coordinator holds that. A vector also covers replaced events, whose values the writer has not seen
-(`Context.shown`). It never covers a number that nobody has issued yet: an event may only be replaced by a later one, or
-three writes can replace each other in a circle, and nothing is left.
+A vector never covers a counter that has not been issued yet. Otherwise three writes could replace each other in a
+circle, and leave nothing.
 
-Invariants: counters are at least 1 (an unknown actor is simply absent, so that equal histories are equal dicts); a
-vector that is part of a record or a context is never changed in place, which lets `join` hand back one of its
-arguments.
-
-Rejected: vectors with one entry per client, which grow with the number of clients and have to be pruned, and pruning
-invents conflicts (DeCandia et al., SOSP 2007, §4.4).
+Rejected: one entry per client. Such vectors must be truncated, which creates false conflicts (the paper's §4.4).
 """
 
 from __future__ import annotations
@@ -24,26 +17,27 @@ from typing import Final
 from quorate.dynamo.versions.record import Actor, VersionVector
 
 BLOCK: Final = 64
-"""How many numbers a put takes. Of many puts that go on at one moment, the last one needs one for each."""
+"""Each put reserves this many counters, and uses the first. If it must be written again to replace values that its
+coordinator had missed, it takes the next. A writer that has seen one counter of a block has seen that put."""
 
 
 def end_of_block(counter: int) -> int:
-    """The last number of the put that issued `counter`; 0 of 0. The next put begins behind it."""
+    """The last counter of the block that contains `counter`, or 0 for 0."""
     return counter + -counter % BLOCK
 
 
 def writes_since(seen: VersionVector, clock: VersionVector) -> int:
-    """How many puts `clock` knows that `seen` does not."""
+    """The number of puts by which `clock` is ahead of `seen`."""
     return sum([end_of_block(count) - end_of_block(seen.get(actor, 0)) for actor, count in clock.items()]) // BLOCK
 
 
 def covers(clock: VersionVector, actor: Actor, counter: int) -> bool:
-    """Does `clock` know the event (actor, counter)?"""
+    """True if `clock` includes the write with the dot (actor, counter)."""
     return clock.get(actor, 0) >= counter
 
 
 def descends(left: VersionVector, right: VersionVector) -> bool:
-    """Does `left` know everything that `right` knows? True of equal vectors."""
+    """True if `left` covers every write that `right` covers."""
     if len(right) > len(left):
         return False
     for actor, counter in right.items():  # noqa: SIM110 - a generator costs twice as much on the hot path
@@ -53,7 +47,7 @@ def descends(left: VersionVector, right: VersionVector) -> bool:
 
 
 def join(left: VersionVector, right: VersionVector) -> VersionVector:
-    """The smallest vector that knows what either knows; it may be one of the arguments, so do not change it."""
+    """The smallest vector that covers both. It may be one of the arguments, so do not change it."""
     if descends(left, right):
         return left
     if descends(right, left):

@@ -1,4 +1,4 @@
 """TODO.
 
-Pure modules: `kept_expiry`, `key_epochs`, `late_extensions`, `messages`, `origins`, `unread`.
+Pure modules: `kept_expiry`, `key_epochs`, `late_extensions`, `messages`, `origins`, `strings`, `unread`.
 """

@@ -83,7 +83,7 @@ def origin_of(value: Sibling) -> Origin:
 
 
 def stamp_of(value: Sibling) -> Stamp | None:
-    return Stamp(*value.deleted[2:]) if len(value.deleted) == 4 else None
+    return Stamp(*stamp) if (stamp := value.stamp) else None
 
 
 def stamp_to_write(value: Sibling) -> Stamp | None:
@@ -143,7 +143,7 @@ def _with_latest(value: Sibling, versions: list[Version], left: Record, right: R
     latest = max(rivals, key=lambda one: _rank(one, min(_changed_on(one, value), floor)))
     # The winner takes the losers' place: a higher floor must not bring back what one of them had replaced.
     if floors and (stamp := Stamp(max([_changed_on(one, value) for one in rivals]), floor)) != present.stamp:
-        value = replace(value, deleted=(*present.origin, *stamp))
+        value = value.with_origin(present.origin, stamp)
     if latest is present:
         return value
     return replace(value, kind=latest.changes * EXPIRY_CHANGED + (value.kind & BLIND), expiry_ms=latest.expiry_ms)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from quorate.base.limits import (
     CLOCK_SKEW_MAX_MS,
 )
@@ -57,7 +55,7 @@ def with_own_expiry(sibling: Sibling, expiry_ms: int, now_ms: int) -> Sibling:
         expiry_ms = max(expiry_ms, now_ms - CLOCK_SKEW_MAX_MS)
     changes = sibling.kind // EXPIRY_CHANGED
     if stamp := stamp_to_write(sibling):
-        sibling = replace(sibling, deleted=(*sibling.origin, *stamp.changed(sibling.time)))
+        sibling = sibling.with_origin(sibling.origin, stamp.changed(sibling.time))
     after = next_change(sibling.origin, changes, now_ms, expiry_ms)
     return _with_expiry(sibling, max(changes, after) * EXPIRY_CHANGED + (sibling.kind & BLIND), expiry_ms)
 

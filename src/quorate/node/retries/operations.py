@@ -7,7 +7,7 @@ from typing import Final
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
-from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
+from quorate.dynamo.versions.record_types import TOMBSTONE, Record, Sibling
 from quorate.node.requests import AGE_MAX_MS, AGE_UNKNOWN, PutRequest
 from quorate.node.retries.attempts import has_ended, has_operation
 from quorate.node.versions.losers import is_loser, without_losers
