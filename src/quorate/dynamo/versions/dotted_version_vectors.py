@@ -17,6 +17,7 @@ These functions see only siblings. A full node wraps them in `node.versions.alge
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from quorate.dynamo.versions.record_types import (
     BY_BUCKET,
@@ -151,3 +152,9 @@ def by_dot(sibling: Sibling) -> Dot:
 
 def by_time(sibling: Sibling) -> tuple[int, Actor, int]:
     return (sibling.time, sibling.actor, sibling.counter)
+
+
+FOREIGN_CONTEXT: Final = (
+    "this context belongs to another key: pass the context that a get or put of this key gave, or none to replace what "
+    "is there"
+)

@@ -14,7 +14,7 @@ from quorate.base.limits import SIBLINGS_MAX
 from quorate.base.ports import Clock
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.versions.actor import remembers, unobstructed, vouches
-from quorate.dynamo.versions.dotted_version_vectors import context_of, next_counter, update
+from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT, context_of, next_counter, update
 from quorate.dynamo.versions.epochs import Epochs
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Context, Record, Sibling, VersionVector, encode_record
@@ -22,7 +22,6 @@ from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.version_vectors import descends, join
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.requests import PutRequest
-from quorate.node.retries.operations import FOREIGN_CONTEXT
 
 Coordinated = tuple[PutResult, bytes, int, int, bool]
 """A put that is ready to be stored: the client's result, the encoded record, its marker, the digest of the record that

@@ -25,6 +25,7 @@ from quorate.base.keyspace import key_hash
 from quorate.base.limits import ENDED_MAX, REGISTER_OPERATIONS_MAX
 from quorate.base.ports import Clock
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Context, Dot, Record
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.node.consensus.completions import Receipts
@@ -40,7 +41,7 @@ from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.partial_records import RecordWrite
 from quorate.node.requests import Delivery, PutRequest
 from quorate.node.retries.attempts import has_ended, with_needed_retries
-from quorate.node.retries.operations import ENDED, FOREIGN_CONTEXT, done_before
+from quorate.node.retries.operations import ENDED, done_before
 from quorate.node.retries.retention import has_long_list
 from quorate.node.store import got
 from quorate.node.versions.algebra import update

@@ -12,10 +12,6 @@ from quorate.node.requests import AGE_MAX_MS, AGE_UNKNOWN, PutRequest
 from quorate.node.retries.attempts import has_ended, has_operation
 from quorate.node.versions.losers import is_loser, without_losers
 
-FOREIGN_CONTEXT: Final = (
-    "this context belongs to another key: pass the context that a get or put of this key gave, or none to replace what "
-    "is there"
-)
 ANOTHER_WRITE: Final = (
     "this operation id belongs to another write of this key: give an operation id of its own for each write, and the "
     "same one only to repeat it"

@@ -21,7 +21,7 @@ from quorate.base.ports import Clock
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import member_of, remembers, unobstructed, vouches
-from quorate.dynamo.versions.dotted_version_vectors import winner
+from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT, winner
 from quorate.dynamo.versions.epochs import Epochs
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.new_versions import COUNTER_MAX, Coordinated, NewVersions, limit_siblings
@@ -75,7 +75,7 @@ from quorate.node.retries.attempts import (
     with_needed_retries,
     with_puts_read,
 )
-from quorate.node.retries.operations import ENDED, FOREIGN_CONTEXT, done_before, stands_alone
+from quorate.node.retries.operations import ENDED, done_before, stands_alone
 from quorate.node.retries.retention import time_of_retry
 from quorate.node.versions.algebra import resolve_last_write_wins, sync, update
 from quorate.node.versions.contexts import (
