@@ -1,0 +1,183 @@
+"""Planted bugs: each class is a node that ignores one rule of `protocol`. The numbers are those of its invariants."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from quorate_testing.models.groups.protocol import (
+    Accepted,
+    Group,
+    Leadership,
+    Node,
+    Records,
+    Reply,
+    Request,
+    Ring,
+    Tail,
+    Term,
+    Values,
+    Waiting,
+)
+
+
+class BreaksPromises(Node):
+    """1. Accepts a tail of a term below the one that it has promised."""
+
+    def may_accept(self, group: Group, term: Term) -> bool:
+        return term >= self.replica(group).tail.term
+
+
+class AdoptsLongestTail(Node):
+    """1. Prefers a longer tail to one of a higher term."""
+
+    def latest(self, tails: Iterable[Tail]) -> Tail:
+        return max(tails, key=lambda tail: (tail.end, tail.term, tail.floor))
+
+
+class ReadsWithoutRound(Node):
+    """2. Answers a read without asking whether it still leads."""
+
+    def hold(self, lead: Leadership, reply: Reply, tail: Tail) -> None:
+        if reply.request.writes:
+            super().hold(lead, reply, tail)
+        else:
+            self.network.reply(reply._replace(holders={self.number: self.writes}))
+
+
+class RepeatsWithoutSync(Node):
+    """2. Answers the repeat of a synced write before a sync, because the repeat wrote nothing."""
+
+    def hold(self, lead: Leadership, reply: Reply, tail: Tail) -> None:
+        is_repeat = any(one.reply.request == reply.request for one in lead.waiting)
+        lead.waiting.append(Waiting(reply, lead.serial + 1, tail.end if reply.request.synced and not is_repeat else -1))
+
+
+class AppliesUnsynced(Node):
+    """3. Applies entries that are decided, but that no majority has synced."""
+
+    def on_accepted(self, sender: int, message: Accepted) -> None:
+        super().on_accepted(sender, message)
+        lead = self.leadership(message.group)
+        if lead and message.group.reached(one.serial for one in lead.accepted.values()) == lead.serial:
+            self.durable[message.group] = self.replica(message.group).tail.end
+
+
+class RaisesFloorAlone(Node):
+    """4. Drops entries that only one replica has applied."""
+
+    def applied_by_majority(self, group: Group, lead: Leadership) -> int:
+        return max(one.applied for one in lead.accepted.values())
+
+
+class ReportsUnsyncedCheckpoint(Node):
+    """4. Reports entries as applied before it has synced their records."""
+
+    def progress(self, group: Group, term: Term) -> tuple[int, int]:
+        synced, applied = super().progress(group, term)
+        return synced, applied if applied < 0 else self.replica(group).applied
+
+
+class IgnoresGaps(Node):
+    """5. Stays complete although it has skipped entries."""
+
+    def is_complete(self, group: Group) -> bool:
+        return self.replica(group).compared > self.forgot
+
+
+class ComparesAcrossGap(Node):
+    """5. Counts exchanges from before it skipped entries."""
+
+    def skip(self, group: Group, floor: int) -> None:
+        self.store(group, self.replica(group)._replace(applied=floor, has_gap=True))
+
+
+class TrustsLostTail(Node):
+    """6. Counts in a takeover although it may have lost its tail."""
+
+    def remembers(self, group: Group) -> bool:
+        return True
+
+
+class TrustsLostRecords(Node):
+    """6. Counts as a source of records although its disk may have been wiped."""
+
+    def intact_groups(self) -> set[Group]:
+        return {*self.ring.groups, *self.ring.former}
+
+
+class VotesUnderSameRing(Node):
+    """6. Votes again before the ring has a new version."""
+
+    def takes_part(self, version: int) -> bool:
+        return self.ring.upgraded > 0 and version == self.ring.version
+
+
+class ServesFormerGroup(Node):
+    """7. Runs requests in a former group that it leads."""
+
+    def group_of(self, key: int) -> Group:
+        led = [group for group in self.ring.former if key in group.keys and self.leadership(group)]
+        return led[0] if led else super().group_of(key)
+
+
+class ServesBeforeClosing(Node):
+    """7. Serves a new group while a predecessor still has entries."""
+
+    def adopt(self, ring: Ring) -> None:
+        super().adopt(ring)
+        self.closed.update(ring.former)
+
+
+class ClosesEmptyTailEarly(Node):
+    """7. Announces that a former group is closed as soon as its takeover finds no entries."""
+
+    def applied_by_majority(self, group: Group, lead: Leadership) -> int:
+        return max(self.replica(group).tail.floor, super().applied_by_majority(group, lead))
+
+
+class ComparesAcrossRings(Node):
+    """7. Counts exchanges from before the plan ended, and so needs none with the former replicas."""
+
+    def adopt(self, ring: Ring) -> None:
+        self.ring = ring
+        self.leading.clear()
+
+
+class EndsPlanUnsynced(Node):
+    """7. Lets the plan end before it has synced the predecessors' records."""
+
+    def has_inherited(self, group: Group) -> bool:
+        return self.replica(group).compared > 0
+
+
+class RunsRepeats(Node):
+    """8. Ignores completion records."""
+
+    def run(self, request: Request, records: Records) -> tuple[Records, Values | None]:
+        return super().run(request, {key: record._replace(completed={}) for key, record in records.items()})
+
+
+class RunsLateAttempts(Node):
+    """8. Runs a delayed attempt whose completion record a later write of its origin has replaced."""
+
+    def run(self, request: Request, records: Records) -> tuple[Records, Values | None]:
+        first = records[request.keys[0]]
+        completed = {origin: last for origin, last in first.completed.items() if last[0] <= request.number}
+        return super().run(request, {**records, request.keys[0]: first._replace(completed=completed)})
+
+
+class ShowsOldProposals(Node):
+    """9. Shows a record from before the upgrade without rewriting it."""
+
+    def undecided(self, records: Records) -> Records:
+        return {}
+
+
+class ComparesBeforeUpgrade(Node):
+    """9. Counts a comparison that ran while per-key proposers could still decide writes."""
+
+    def may_fetch(self, group: Group, peer: Node) -> bool:
+        return not self.ring.upgraded or super().may_fetch(group, peer)
+
+
+BUGS = Node.__subclasses__()

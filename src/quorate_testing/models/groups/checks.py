@@ -1,0 +1,144 @@
+"""Checks the model: `Promises` sees only clients' replies, and `Invariants` also sees messages and disks.
+
+Most broken invariants reach a client only after several more faults, so the second check finds them much sooner.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from quorate_testing.models.groups.protocol import (
+    ABSENT,
+    Accept,
+    Closed,
+    Disk,
+    Group,
+    Message,
+    Node,
+    Records,
+    Reply,
+    Request,
+    Ring,
+    Tail,
+    Value,
+    Values,
+)
+
+
+class Violation(Exception):
+    """The model has done something that the design rules out."""
+
+
+class _Answered(NamedTuple):
+    reply: Reply
+    newest_request: int
+    """Requests with higher numbers began after this reply."""
+
+
+class Promises:
+    """Requests are atomic, run at most once, and fit one order on each key that agrees with real time.
+
+    A reply stops binding later ones only if it was not synced, and every replica that acknowledged it lost that write.
+    """
+
+    def __init__(self) -> None:
+        self._answered: list[_Answered] = []
+        self._lost: defaultdict[int, list[range]] = defaultdict(list)
+
+    def on_lost(self, node: int, writes: range) -> None:
+        """Note that a failure has undone these writes to a node's disk."""
+        self._lost[node].append(writes)
+        self._answered = [one for one in self._answered if self._binds(one.reply)]
+
+    def on_reply(self, reply: Reply, newest_request: int) -> None:
+        """Raises `Violation`."""
+        _check_whole(reply.request, reply.values)
+        binds = self._binds(reply)
+        for earlier in self._answered:
+            for key in reply.values.keys() & earlier.reply.values.keys():
+                value, before = reply.values[key], earlier.reply.values[key]
+                if _extends(value, before):
+                    continue
+                if reply.request.number > earlier.newest_request or (binds and not _extends(before, value)):
+                    raise Violation(f"lost write: key {key} had {_numbers(before)}, and then {_numbers(value)}")
+        if binds:
+            self._answered.append(_Answered(reply, newest_request))
+
+    def _binds(self, reply: Reply) -> bool:
+        kept = (all(write not in lost for lost in self._lost[node]) for node, write in reply.holders.items())
+        return reply.request.synced or any(kept)
+
+
+def _check_whole(request: Request, values: Values) -> None:
+    for key, value in values.items():
+        if len(set(_numbers(value))) < len(value):
+            raise Violation(f"repeated write: key {key} has {_numbers(value)}")
+        for write in value:
+            if any(other in values and write not in values[other] for other in write.keys):
+                raise Violation(f"half a transaction: request {request.number} sees a part of {write.number}")
+
+
+def _extends(value: Value, start: Value) -> bool:
+    return value[: len(start)] == start
+
+
+def _numbers(value: Value) -> list[int]:
+    return [write.number for write in value]
+
+
+class Invariants:
+    """Keeps a copy of every entry that a leader has declared durable, and compares tails and disks with these."""
+
+    def __init__(self) -> None:
+        self._durable: defaultdict[Group, list[Records]] = defaultdict(list)
+        self._latest: dict[Group, Tail] = {}
+        """The longest tail that the group's highest term has sent."""
+        self._closed: set[Group] = set()
+
+    def on_message(self, message: Message) -> None:
+        """Raises `Violation`."""
+        if isinstance(message, Closed):
+            self._closed.add(message.group)
+        if isinstance(message, Accept):
+            group, tail, durable = message.group, message.tail, self._durable[message.group]
+            latest = self._latest.get(group, Tail())
+            if tail.term == latest.term and tail.end < latest.end:
+                raise Violation(f"two histories: {tail.term} was used twice")
+            if tail.term >= latest.term:
+                if tail.end < len(durable) or durable[tail.floor :] != list(tail.entries[: len(durable) - tail.floor]):
+                    raise Violation(f"two histories: {tail.term} lacks a durable entry")
+                if group in self._closed and tail.end > len(durable):
+                    raise Violation(f"two histories: {tail.term} has an entry although its group is closed")
+                self._latest[group] = tail
+            durable += tail.entries[len(durable) - tail.floor : max(0, message.durable - tail.floor)]
+
+    def check_disks(self, ring: Ring, nodes: Sequence[Node], wiped: Node | None) -> None:
+        """Raises `Violation`. The node that was `wiped` last may lack records until it has synced them again."""
+        for group in (*ring.former, *ring.groups):
+            replicas = [nodes[number] for number in group.replicas]
+            inherited = self._inherited(group)
+            for node in replicas:
+                entries = [*inherited, *self._durable[group][: node.replica(group).applied]]
+                if node.is_complete(group) and _lacking(node.disks[-1], group, entries):
+                    raise Violation(f"missing record: node {node.number} counts as complete")
+            below = self._durable[group][: max(node.replica(group).tail.floor for node in replicas)]
+            entries = below if ring.former and group in ring.groups else [*inherited, *below]
+            trusted = [node for node in replicas if node is not wiped or _has_refilled(node, group)]
+            lacking = [key for node in trusted for key in _lacking(node.disks[0], group, entries)]
+            if any(lacking.count(key) >= group.majority for key in lacking):
+                raise Violation("missing record: it has left the tail, and no majority has synced it")
+
+    def _inherited(self, group: Group) -> list[Records]:
+        earlier = sorted(one for one in self._durable if one.since < group.since)
+        return [entry for one in earlier for entry in self._durable[one]]
+
+
+def _has_refilled(node: Node, group: Group) -> bool:
+    return max(group.since, node.synced(group).compared) > node.forgot
+
+
+def _lacking(disk: Disk, group: Group, entries: Iterable[Records]) -> list[int]:
+    last = {key: record for entry in entries for key, record in entry.items()}
+    return [key for key in group.keys if disk.records.get(key, ABSENT).ballot < last.get(key, ABSENT).ballot]

@@ -1,0 +1,160 @@
+"""The model of replica groups keeps its promises, and breaks them without any one of its rules."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+
+import pytest
+
+from quorate_testing.models.groups import bugs
+from quorate_testing.models.groups.checks import Violation
+from quorate_testing.models.groups.protocol import Accept, Group, Node, Ring
+from quorate_testing.models.groups.search import KEYS, World, search
+
+SEEDS = {
+    bugs.BreaksPromises: 6,
+    bugs.AdoptsLongestTail: 32,
+    bugs.ReadsWithoutRound: 5,
+    bugs.RepeatsWithoutSync: 7,
+    bugs.AppliesUnsynced: 9,
+    bugs.RaisesFloorAlone: 0,
+    bugs.ReportsUnsyncedCheckpoint: 3,
+    bugs.IgnoresGaps: 3,
+    bugs.ComparesAcrossGap: 56,
+    bugs.TrustsLostTail: 2,
+    bugs.TrustsLostRecords: 28,
+    bugs.VotesUnderSameRing: 76,
+    bugs.ServesFormerGroup: 4,
+    bugs.ServesBeforeClosing: 5,
+    bugs.RunsRepeats: 3,
+    bugs.RunsLateAttempts: 7,
+    bugs.ShowsOldProposals: 98,
+    bugs.ComparesBeforeUpgrade: 9,
+}
+"""The first seed that catches each bug. A change of the model or the search moves them."""
+
+OLD = Group(1, (0, 1, 2), tuple(KEYS))
+NEW = Group(3, (3, 4, 5), tuple(KEYS))
+
+
+class Scene(World):
+    """A scripted run without random faults, in which a plan moves all keys from `OLD` to `NEW`. Node 0 leads."""
+
+    def __init__(self, node_type):
+        super().__init__(random.Random(0), node_type)
+        self.lateness = self.overlap = 0
+        self.drops = lambda receiver, message: False
+        self.ring = Ring(2, (OLD,), upgraded=1)
+        self.nodes = [node_type(number, self.ring, self) for number in range(6)]
+        self.run_timers(OLD)
+
+    def send(self, sender, receiver, message):
+        if not self.drops(receiver, message):
+            super().send(sender, receiver, message)
+
+    def write(self):
+        self.nodes[0].on_request(self.begin(0, (0, 1), writes=True))
+        self.deliver()
+
+    def switch(self):
+        self.decide(self.ring._replace(groups=(NEW,), former=(OLD,)))
+        self.spread_ring()
+
+    def close(self):
+        for _ in range(4):
+            self.run_timers(OLD)
+        assert OLD in self.nodes[5].closed
+
+    def fetch(self, node, peers):
+        for peer in peers:
+            self.nodes[node].compare(NEW, self.nodes[peer])
+
+
+def an_undecided_entry_outlives_a_takeover(scene):
+    """Node 0 alone has an entry. Node 1 takes over without it and is cut off, and then node 0 takes over again."""
+    scene.isolated = {0}
+    scene.write()
+    scene.switch()
+    scene.drops = lambda receiver, message: receiver == 2 and isinstance(message, Accept)
+    scene.nodes[1].take_over(OLD)
+    scene.deliver()
+    scene.isolated, scene.drops = {1}, lambda receiver, message: False
+    scene.nodes[0].take_over(OLD)
+    scene.close()
+    assert scene.nodes[2].stored(0).value, "the entry was decided after all"
+
+
+def the_new_replicas_lose_power(scene):
+    scene.write()
+    scene.switch()
+    scene.close()
+    for node in NEW.replicas:
+        scene.fetch(node, range(6))
+    scene.finish_plan()
+    for node in NEW.replicas:
+        scene.restart(scene.nodes[node], scene.nodes[node].disks[0])
+
+
+def a_comparison_outlasts_the_plan(scene):
+    """Node 3 reaches no former replica, and meets node 4 before that has the records."""
+    scene.write()
+    scene.switch()
+    scene.close()
+    scene.fetch(3, [3, 4])
+    for node in (4, 5):
+        scene.fetch(node, range(6))
+        scene.nodes[node].sync()
+    scene.finish_plan()
+    assert not scene.ring.former
+    scene.spread_ring()
+    scene.fetch(3, [3])
+
+
+SCENES = {
+    bugs.ClosesEmptyTailEarly: an_undecided_entry_outlives_a_takeover,
+    bugs.EndsPlanUnsynced: the_new_replicas_lose_power,
+    bugs.ComparesAcrossRings: a_comparison_outlasts_the_plan,
+}
+"""Bugs that need too many coincidences for a short search."""
+
+
+def play(script, node_type):
+    scene = Scene(node_type)
+    script(scene)
+    scene.settle()
+
+
+def name_of(bug):
+    return bug.__name__
+
+
+def test_every_planted_bug_has_a_test():
+    assert {*SEEDS, *SCENES} == set(bugs.BUGS)
+
+
+@pytest.mark.parametrize("bug", SEEDS, ids=name_of)
+def test_the_search_catches_a_planted_bug(bug):
+    with pytest.raises(Violation):
+        search(SEEDS[bug], bug)
+
+
+@pytest.mark.parametrize("bug", SCENES, ids=name_of)
+def test_a_scene_fails_only_with_its_planted_bug(bug):
+    play(SCENES[bug], Node)
+    with pytest.raises(Violation):
+        play(SCENES[bug], bug)
+
+
+@pytest.mark.extended
+def test_the_protocol_passes_the_seeds_of_the_planted_bugs():
+    seen = sum((search(seed) for seed in sorted(set(SEEDS.values()))), Counter())
+    faults = {"power failures", "wiped disks", "aborts", "switches", "finished plans", "per-key proposals", "upgrades"}
+    assert faults <= seen.keys() and seen["replies"] > 300
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", range(0, 5_000, 250))
+def test_the_protocol_passes_many_seeds(first):
+    for seed in range(first, first + 250):
+        search(seed)
