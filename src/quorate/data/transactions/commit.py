@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
 from quorate.data.failures import CHANGED_KIND
 from quorate.data.keys import Key
 from quorate.data.session import Failed
@@ -28,14 +29,18 @@ async def commit(attempts: Attempts, workspace: Workspace, writes: list[PutReque
     try:
         result = await _write(attempts, writes, workspace.versions())
     except Failed as failed:
-        # The user set no condition, so report that the bucket has changed its kind instead.
-        if any(failed.failure.message == needs_serialised(write.bucket) for write in writes):
+        if _has_changed_kind(failed.failure, writes):
             raise Failed(CHANGED_KIND) from failed
         raise
     if result.done:
         for effect in workspace.after_commit:
             effect()
     return result
+
+
+def _has_changed_kind(failure: Failure, writes: list[PutRequest]) -> bool:
+    """True if a write's condition was refused because its bucket has become always writable."""
+    return any(failure.message == needs_serialised(write.bucket) for write in writes)
 
 
 async def _write(attempts: Attempts, writes: list[PutRequest], reads: dict[Key, Context]) -> PutResult | CommitResult:

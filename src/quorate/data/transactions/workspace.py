@@ -225,9 +225,6 @@ class Workspace:
     def has_written(self) -> bool:
         return any(draft.written for draft in self._drafts.values())
 
-    def has_written_other_than(self, key: Key) -> bool:
-        return any(draft.written for other, draft in self._drafts.items() if other != key)
-
     def lacks(self, keys: Iterable[Key]) -> bool:
         """True if any of these keys was not read. The next run then reads them."""
         missing = [key for key in keys if key not in self.reads]

@@ -7,5 +7,5 @@ Read `registers` first, then `proposer` and `acceptor`. Invariants:
 - A replica that may have forgotten its votes abstains until it has recovered (`votes`).
 - A forwarded write runs at most once (`completions`).
 
-Pure modules: `completions`, `messages`, `register_values`, `registers`.
+Pure modules: `completions`, `messages`, `register_types`, `register_values`, `registers`.
 """

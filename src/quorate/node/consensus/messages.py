@@ -1,4 +1,4 @@
-"""The messages of consensus on registers."""
+"""Messages between proposers and acceptors, and for watches on registers."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ class RegisterAsk(PeerRequest, frozen=True, tag=57):
     key: StorageKey
     ballot: Ballot
     digest: Hash
-    """Of the sender's own record: a replica that has the same one does not send it back."""
+    """The digest of the sender's own copy. A replica with the same copy does not send it back."""
     synced: bool = False
-    """As in `RegisterAccept`, of the record that the replica has."""
+    """If true, the replica syncs its copy before it replies, because a transaction depends on it."""
 
     is_light = True
     checks_key = True
 
 
 class RegisterAccept(PeerRequest, frozen=True, tag=58):
-    """Ask a replica to accept `body`, a register with its ballot."""
+    """Ask a replica to accept `body`, an encoded register that includes its ballot."""
 
     key: StorageKey
     body: Body
     synced: bool = False
-    """A transaction depends on it: reply only when it is on the disk."""
+    """If true, the replica syncs the record before it replies, because a transaction depends on it."""
 
     is_light = True
     checks_key = True
@@ -43,18 +43,18 @@ class RegisterReply(PeerReply, frozen=True, tag=59):
     """The answer to a `RegisterAsk` or a `RegisterAccept`."""
 
     promised: Ballot = NO_BALLOT
-    """The greatest ballot that the sender has promised or accepted, if that is why it refuses."""
+    """The highest ballot that the replica has promised or accepted. In a refusal, the proposer must exceed it."""
     digest: Hash = 0
     body: Body = b""
-    """The record, unless the proposer has the same one."""
+    """The replica's copy; empty if it has none, or the same one as the proposer."""
     votes: bool = False
-    """Does the record count as a vote of this replica? Not if it has promised a greater ballot."""
+    """True if the copy is the replica's vote. It is not while a promise of a higher ballot is open."""
 
     is_light = True
 
 
 class Renewal(PeerMessage, frozen=True, tag=60):
-    """Ask a member to give the ring a new version, so that the sender may vote again."""
+    """Ask a member to propose a new ring version, which a sender that has forgotten its votes needs to vote again."""
 
     ring_version: Count
 
@@ -66,9 +66,9 @@ class WatchKey(PeerMessage, frozen=True, tag=90):
     """The sender's number for the watch. A later message with this number replaces this one."""
     key: StorageKey
     seen: Context | None = None
-    """None closes the watch."""
+    """The version that the watcher has read. None closes the watch."""
     since_ms: Count = 0
-    """When the sender's oldest client began to wait, in Unix time. 0: the watch needs no turn."""
+    """When the sender's oldest client began to wait, in Unix time. With 0, the watch does not queue behind others."""
 
     checks_key = True
 

@@ -7,62 +7,59 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.base.limits import (
-    REGISTER_OPERATIONS_MAX,
-)
+from quorate.base.limits import REGISTER_OPERATIONS_MAX
 from quorate.base.ranges import Body, Count, Hash, Number
 from quorate.dynamo.versions.record_types import Operations, Record
 from quorate.node.transactions.intent_types import Pending, Trace
 
 
 class Ballot(msgspec.Struct, array_like=True, frozen=True, gc=False, order=True):
-    """The place of a write among all writes of a register (`node.consensus.registers`): the fields are compared in
-    their order.
+    """Orders the writes of one register. Ballots compare field by field.
 
-    A proposer takes a new `round` by asking the replicas, and then makes one `step` after the other in it.
+    A proposer starts a new `round` with a prepare phase, and then numbers its writes in that round by `step`.
     """
 
     ring_version: Count = 0
     round: Count = 0
     proposer: Hash = 0
-    """Like an actor: the member, and the incarnation of its store."""
+    """The proposing member and the incarnation of its store, encoded like an actor."""
     step: Count = 0
 
 
 NO_BALLOT: Final = Ballot()
-"""Of a record that was written before its bucket was one without conflicts, or comes from a backup."""
+"""The ballot of a record that comes from a backup, or from before its bucket had `conflicts=none`."""
 
 
 class ForwardResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The result of a forwarded write (`node.consensus.completions`)."""
+    """A completion record: the stored result of a forwarded write (`completions`)."""
 
     number: Count
     attempt: Count
     reply: Body
-    """An encoded `PutResult`. Empty: this attempt was refused."""
+    """The encoded `PutResult`; empty if this attempt was refused."""
 
 
 class Sender(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The receipts of one member that forwards writes."""
+    """The completion records of one member that forwards writes to this key."""
 
     member: Number
     incarnation: Count
     floor: Count
-    """The member has finished its writes with lower numbers."""
+    """The member no longer waits for any write with a lower number."""
     receipts: tuple[ForwardResult, ...]
 
 
 class Register(Record, frozen=True):
-    """The record of a key in a bucket without conflicts. Decoded as a `Record`, it has no ballot."""
+    """The record of a key in a `conflicts=none` bucket. Its last three fields are encoded only when needed."""
 
     ballot: Ballot = NO_BALLOT
     operations: Annotated[tuple[Hash, ...], Meta(max_length=REGISTER_OPERATIONS_MAX)] = ()
     """The operation ids of the last writes, to recognise repeated ones."""
     refused: Operations = ()
-    """Repeated writes whose condition was not met. An earlier attempt that arrives late must not be done."""
+    """The ids of repeated writes whose condition failed. An earlier attempt that arrives late must not run."""
     senders: tuple[Sender, ...] = ()
-    """It is not encoded while it is empty."""
+    """The completion records of forwarded writes."""
     pending: Pending | None = None
-    """It is encoded only if it is there."""
+    """The intent and commit records of unfinished transactions."""
     trace: Trace = 0
-    """It is not encoded while it is 0."""
+    """Shows that a multi-key transaction has written this key (`node.transactions.traces`)."""

@@ -8,5 +8,5 @@ exports. `traces` leads to the checks that run when replicas are lost. Invariant
 - With `sync_transactions`, a step is synced before any step on another key relies on it.
 - Locks and timeouts only save work. Correctness rests on conditional writes.
 
-Pure modules: `intents`, `messages`, `partial_transactions`, `protocol`, `snapshots`, `traces`.
+Pure modules: `intent_types`, `intents`, `messages`, `partial_transactions`, `protocol`, `snapshots`, `traces`.
 """

@@ -7,9 +7,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from quorate.base.limits import (
-    COMMIT_RECORDS_MAX,
-)
+from quorate.base.limits import COMMIT_RECORDS_MAX
 from quorate.base.ranges import Body, Bucket, Count, Hash, Key, Number, WaitMs
 from quorate.dynamo.versions.record_types import VersionVector
 
@@ -17,7 +15,7 @@ KeyName = tuple[Bucket, Key]
 
 
 class Intent(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A transaction holds this key (`node.transactions.protocol`)."""
+    """Reserves a key for a transaction, and holds its write until the primary has decided (`protocol`)."""
 
     transaction: Hash
     coordinator: Number
@@ -25,16 +23,16 @@ class Intent(msgspec.Struct, array_like=True, frozen=True, gc=False):
     version: VersionVector
     """The primary's clock that the commit expects."""
     patience_ms: Count = 0
-    """How long a healthy coordinator may need."""
+    """How long a healthy coordinator may need to commit. Other nodes may abort the transaction after that."""
     now_ms: Count = 0
     ttl_ms: Count = 0
     """The time and the bucket's `ttl` when the intent was stored."""
     write: Body = b""
-    """An encoded `PutRequest`. Empty: the key was only read."""
+    """The encoded `PutRequest` to apply on commit; empty if the transaction only read this key."""
 
 
 class CommitRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """In a primary: the transaction is committed, and these keys may still have its intents."""
+    """Stored in a primary to show that a transaction has committed. `keys` may still hold its intents."""
 
     transaction: Hash
     keys: tuple[KeyName, ...]
@@ -52,16 +50,16 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     action: Annotated[int, Meta(ge=1, le=12)]
     transaction: Hash = 0
-    """In a `RESERVE`: the number of the member that runs it."""
+    """The transaction's id. In a `RESERVE`, the number of the member that runs the transaction."""
     ticket: Hash = 0
     intent: Intent | None = None
     keys: tuple[KeyName, ...] = ()
-    """The written keys other than the primary: for the mark. A `GUARD` names the primary."""
+    """In a `COMMIT`, the other written keys, for the commit record. In a `GUARD`, the primary."""
     finished: Annotated[tuple[Hash, ...], Meta(max_length=COMMIT_RECORDS_MAX)] = ()
-    """The transactions whose marks are to be removed."""
+    """The transactions whose commit records this step removes."""
     lease_ms: WaitMs = 0
-    """Of a turn. In an `APPLY`: its sender sees to the sync after about this time."""
+    """In a `RESERVE`, the lock's lease. In an `APPLY`, roughly when the sender will make up for the skipped sync."""
 
 
 Trace = Annotated[int, Meta(ge=0, le=7)]
-"""See `node.transactions.traces`."""
+"""The bits that a multi-key transaction leaves in each register that it writes (`traces`)."""

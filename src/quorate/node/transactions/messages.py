@@ -1,4 +1,4 @@
-"""The messages of snapshots, and of surveys of transactions."""
+"""Messages for snapshots, and for asking members which buckets have had transactions."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ class TracesReply(PeerMessage, frozen=True, tag=211):
     id: Count
     traces: Traces
     unfilled: bool
-    """The sender may have lost writes, and has not been filled again."""
+    """True if the sender may have lost writes, and has not finished bootstrapping since."""
 
 
 class TracesAsk(PeerMessage, frozen=True, tag=210):
-    """Which buckets have had transactions?"""
+    """Ask a member which buckets have had multi-key transactions."""
 
     id: Count
 
@@ -36,24 +36,24 @@ class TracesAsk(PeerMessage, frozen=True, tag=210):
 
 class SnapshotReply(PeerReply, frozen=True, tag=241):
     done: bool = False
-    """By stage: no commit is in flight; the store is pinned; the pause has held."""
+    """True if the stage succeeded: no commit is in flight, the store is pinned, or the pause was never broken."""
     ring_version: Count = 0
     abstains: Partitions = []
-    """The pin has no votes on these partitions of the bucket."""
+    """The partitions of the snapshot's bucket on which the member abstains, so that its copies do not count."""
     abstains_elsewhere: Partitions = []
-    """The same of other buckets."""
+    """The partitions on which the member may abstain in other buckets, where an intent's primary can be."""
 
 
 class SnapshotStep(PeerMessage, frozen=True, tag=240):
-    """A stage of a snapshot (`node.transactions.snapshots`)."""
+    """Ask a member to run one stage of a snapshot (`snapshots`)."""
 
     id: Count
     snapshot: Count
     stage: Small
     bucket: BucketOrAll = b""
-    """To drain and to pin: the stored bucket."""
+    """For `DRAIN` and `PIN`: the bucket's name with its epoch."""
     members: Numbers = []
-    """To resume: those that have paused."""
+    """For `RESUME`: the members that have paused."""
 
     replies = (SnapshotReply,)
 
@@ -64,11 +64,11 @@ class SnapshotRows(PeerReply, frozen=True, tag=243):
 
 
 class SnapshotRead(PeerMessage, frozen=True, tag=242):
-    """Read stored records or pages from a pin."""
+    """Ask a member for stored records or pages from its pinned store."""
 
     id: Count
     snapshot: Count
     spans: Annotated[list[tuple[Body, Body]], Meta(max_length=SNAPSHOT_ROWS_MAX)]
-    """(start, end), in ascending order."""
+    """The ranges of storage keys to read, as (start, end), in ascending order."""
 
     replies = (SnapshotRows,)

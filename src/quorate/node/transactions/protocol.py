@@ -13,18 +13,15 @@ version. `intents` implements each step, and docs/internals/transactions.md give
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
-from quorate.dynamo.quorum.requests import Outcomes
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.requests import GetResult, Outcomes, PutReply
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.crdt.changes import adopts
+from quorate.node.pages.adoption import Builder
+from quorate.node.requests import PutRequest
 from quorate.node.transactions.intent_types import KeyName, Step
-
-if TYPE_CHECKING:
-    from quorate.base.failure import Failure
-    from quorate.dynamo.quorum.requests import GetResult, PutReply
-    from quorate.node.pages.adoption import Builder
-    from quorate.node.requests import PutRequest
 
 # The actions of a `node.transactions.intent_types.Step`.
 PREPARE: Final = 1
