@@ -205,10 +205,10 @@ class FakeTransactions:
         assert [result.done for result in results] == [True] * len(request.writes)
         reply(CommitResult(True))
 
-    def guess(self, key: Any) -> None:
+    def read_speculatively(self, key: Any) -> None:
         """A get follows."""
 
-    def reserve(self, key: Any, ticket: int, lease_ms: int, may_guess: bool, reply: Callable[[None], None]) -> None:
+    def reserve(self, key: Any, ticket: int, lease_ms: int, may_speculate: bool, reply: Callable[[None], None]) -> None:
         reply(None)
 
     def release(self, keys: Any, ticket: int) -> None:

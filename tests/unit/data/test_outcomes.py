@@ -47,7 +47,7 @@ def test_whichever_request_fails_the_reply_is_true(
 ) -> None:
     for healthy in count():
         clients = Clients(3)
-        clients.cluster.nodes[1].transactions().guess = lambda key: None  # A guess cannot fail.
+        clients.cluster.nodes[1].transactions().read_speculatively = lambda key: None  # A guess cannot fail.
         client, node, requests = clients.client(), clients.cluster.nodes[1], count()
         client.together(*SETUP)
         before = contents(client)

@@ -84,7 +84,7 @@ async def _present(session: Session, catalog: Catalog, used: Table) -> Table | N
 async def record_retry(session: Session, catalog: Catalog, table: Table, item: Item) -> None:
     """Add the record for a retry that finds its result already stored. A key without even a tombstone was never
     written."""
-    tombstones_last = session.store.transactions().receipts_last_ms() >= limits.TOKEN_TTL_MS
+    tombstones_last = session.store.transactions().completion_records_last_ms() >= limits.TOKEN_TTL_MS
     if not tombstones_last or (await session.get(table.key_of(item))).context.clock:
         await _record(session, catalog, table, item, may_have_record=True)
 

@@ -18,7 +18,7 @@ from quorate.base.failure import Failure
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version
 from quorate.data.session import Failed, Operation, Session
-from quorate.data.transactions.doubts import Doubt
+from quorate.data.transactions.in_doubt import InDoubtCommit
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.node.requests import PutRequest
@@ -43,7 +43,7 @@ class Attempts:
     `session` must be allowed to read and write all keys. Call `end` afterwards, also after a failure.
     """
 
-    def __init__(self, session: Session, began_ms: float, guesses: bool = False, reserves: bool = True) -> None:
+    def __init__(self, session: Session, began_ms: float, speculates: bool = False, reserves: bool = True) -> None:
         self._session = session
         self._database = session.database
         self._began_ms = began_ms
@@ -55,10 +55,10 @@ class Attempts:
         self._reserved: dict[Key, None] = {}
         self._transactions = session.database.store.transactions()
         self.lost_races = 0
-        self._may_guess = guesses
-        self.has_guessed = False
+        self._may_speculate = speculates
+        self.has_speculated = False
         """True if the current attempt has used a speculative read."""
-        self.doubt: Doubt | None = None
+        self.in_doubt: InDoubtCommit | None = None
         """Set if a commit's outcome is still unknown after the session's `resolve_ms`. The caller must `close` it."""
 
     def begin(self) -> None:
@@ -68,10 +68,10 @@ class Attempts:
         if is_late or self.lost_races >= limits.ISOLATED_ATTEMPTS_MAX:
             raise Failed(CONTENDED)
 
-    def stop_guessing(self) -> None:
+    def stop_speculating(self) -> None:
         """Read from a majority from now on. An attempt that used speculative reads does not count against the limit."""
-        self._count -= self.has_guessed
-        self._may_guess = self.has_guessed = False
+        self._count -= self.has_speculated
+        self._may_speculate = self.has_speculated = False
 
     def take_ticket(self, last: bool = False) -> bool:
         """Take a ticket by the transaction's age, or with `last` the youngest one. False if it has one or may not
@@ -82,7 +82,7 @@ class Attempts:
         self._ticket = (began_ms << _TICKET_RANDOM_BITS) + int(self._database.random() * (1 << _TICKET_RANDOM_BITS))
         return True
 
-    async def wait_for_turn(self, keys: Sequence[Key], among: int) -> bool:
+    async def lock_first(self, keys: Sequence[Key], among: int) -> bool:
         """Lock these keys before reading any other, which an older transaction could change during the wait.
 
         Returns True if it had to wait for a large transaction.
@@ -94,20 +94,20 @@ class Attempts:
 
     async def lose_race(self) -> None:
         self.lost_races += 1
-        self.has_guessed = False
+        self.has_speculated = False
         self._database.store.count("transaction_retries")
         self.take_ticket()
         # The first two retries are immediate. Later ones back off, as a failed node is the likely cause.
         delay_ms = self._database.random() * max(0, self.lost_races - 2) if self._ticket else 0
         await self._session.pause(delay_ms)
 
-    def only_guesses(self, among: int) -> bool:
+    def only_speculates(self, among: int) -> bool:
         """True if `read` would lock no key and try a speculative read first, which needs no wait."""
-        return self._may_guess and not self._ticket and self._is_thrifty(among)
+        return self._may_speculate and not self._ticket and self._is_thrifty(among)
 
-    def guess(self, key: Key) -> GetResult | None:
-        found = self._transactions.guess(key)
-        self.has_guessed = self.has_guessed or found is not None
+    def read_speculatively(self, key: Key) -> GetResult | None:
+        found = self._transactions.read_speculatively(key)
+        self.has_speculated = self.has_speculated or found is not None
         return found
 
     def _is_thrifty(self, among: int) -> bool:
@@ -117,21 +117,21 @@ class Attempts:
         """Read one of this attempt's `among` keys. A small transaction at first locks only the contended ones."""
         found = None
         is_thrifty = self._is_thrifty(among)
-        guesses = self._may_guess and is_thrifty
+        speculates = self._may_speculate and is_thrifty
         if self._ticket and (is_contended or not is_thrifty):
-            found = await self._reserve(key, among, guesses)
-        elif guesses:
-            found = self.guess(key)
-        self.has_guessed = self.has_guessed or (guesses and found is not None)
+            found = await self._reserve(key, among, speculates)
+        elif speculates:
+            found = self.read_speculatively(key)
+        self.has_speculated = self.has_speculated or (speculates and found is not None)
         return found or await self._session.get(key)
 
-    async def _reserve(self, key: Key, among: int, may_guess: bool) -> GetResult | None:
+    async def _reserve(self, key: Key, among: int, may_speculate: bool) -> GetResult | None:
         """Lock and read a key. Keep waiting while a large transaction holds it, since an attempt would be refused."""
         self._reserved[key] = None
         while True:
             asked_ms = self._waited_ms()
             found = await steps.Wait[GetResult | None](
-                partial(self._transactions.reserve, key, self._ticket, self._lease_ms(among), may_guess)
+                partial(self._transactions.reserve, key, self._ticket, self._lease_ms(among), may_speculate)
             )
             if not asked_ms + limits.INTENT_WAIT_MS_MAX < self._waited_ms() < limits.COMMIT_MS_MAX:
                 return found
@@ -210,11 +210,11 @@ class Attempts:
         sent_ms = clock.monotonic_ms()
         result: T | PutResult | Failure | None = await session.fork().outcome(commit)
         if isinstance(result, Failure) and result.kind == "unknown":
-            doubt = Doubt(self._database, labelled, sent_ms, close, result)
-            result = await doubt.resolve(lambda: clock.monotonic_ms() - sent_ms <= session.resolve_ms)
+            in_doubt = InDoubtCommit(self._database, labelled, sent_ms, close, result)
+            result = await in_doubt.resolve(lambda: clock.monotonic_ms() - sent_ms <= session.resolve_ms)
             if result is None:
-                self.doubt = doubt
-                raise Failed(doubt.failure)
+                self.in_doubt = in_doubt
+                raise Failed(in_doubt.failure)
         close()
         assert result is not None
         if isinstance(result, Failure):

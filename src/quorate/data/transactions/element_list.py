@@ -59,14 +59,14 @@ class ElementList:
         )
         return fits and any(element.name not in names for element in self.elements)
 
-    def excerpt(self, record: Record, names: Set[bytes]) -> Record:
+    def partial_record(self, record: Record, names: Set[bytes]) -> Record:
         other = next(element.name for element in self.elements if element.name not in names)
         elements = [element for name in sorted(names | {other}) for element in self.elements[self._span(name)]]
         return _with_values(record, tuple(elements))
 
-    def take_edits(self, excerpt: Record, names: Set[bytes]) -> None:
+    def take_edits(self, partial_record: Record, names: Set[bytes]) -> None:
         for name in sorted(names):
-            self._replaced.append(self._replace(name, elements_of(excerpt.elements, name)))
+            self._replaced.append(self._replace(name, elements_of(partial_record.elements, name)))
             self._names.append(name)
 
     def rewind(self, edits: int) -> None:
@@ -78,8 +78,8 @@ class ElementList:
             self._tuple = tuple(self.elements)
         return self._tuple
 
-    def whole(self, excerpt: Record) -> Record:
-        return _with_values(excerpt, self.as_tuple())
+    def whole(self, partial_record: Record) -> Record:
+        return _with_values(partial_record, self.as_tuple())
 
     def _span(self, name: bytes) -> slice:
         return slice(bisect_left(self.elements, name, key=_name), bisect_right(self.elements, name, key=_name))

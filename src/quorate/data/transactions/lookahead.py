@@ -31,9 +31,9 @@ class Lookahead:
 
     def __init__(self, workspace: Workspace, misses: int) -> None:
         self._workspace = workspace
-        self._blind_guesses_left = _GROWTH**misses if misses else 0
-        self._guesses: dict[Key, GetResult] = {}
-        self._guessed_bytes = 0
+        self._assumed_absent_left = _GROWTH**misses if misses else 0
+        self._speculative_reads: dict[Key, GetResult] = {}
+        self._speculative_bytes = 0
         self._scratch: Workspace | None = None
         self.has_missed = False
 
@@ -48,17 +48,22 @@ class Lookahead:
             return None
         self.has_missed = True
         workspace.lacks(missing)
-        if self._blind_guesses_left <= 0 or len(workspace.missing_keys) > limits.ISOLATED_KEYS_MAX:
+        if self._assumed_absent_left <= 0 or len(workspace.missing_keys) > limits.ISOLATED_KEYS_MAX:
             return None
         database = session.database
         for key in keys:
-            if self._guessed_bytes + (self._scratch.string_bytes if self._scratch else 0) > limits.COMMAND_BYTES_MAX:
+            if (
+                self._speculative_bytes + (self._scratch.string_bytes if self._scratch else 0)
+                > limits.COMMAND_BYTES_MAX
+            ):
                 return None
-            if key not in self._guesses:
-                self._guesses[key] = workspace.reads.get(key) or self._guess(session, key)
+            if key not in self._speculative_reads:
+                self._speculative_reads[key] = workspace.reads.get(key) or self._read_speculatively(session, key)
         if self._scratch is None:
             database.workspaces += 1
-            self._scratch = Workspace(database.store, self._guesses, {}, workspace.wall_ms(), database.workspaces)
+            self._scratch = Workspace(
+                database.store, self._speculative_reads, {}, workspace.wall_ms(), database.workspaces
+            )
         return session.fork(self._scratch)
 
     def _may_request(self, session: Session, keys: Sequence[Key]) -> bool:
@@ -68,8 +73,8 @@ class Lookahead:
         count = len(workspace.reads) + len(workspace.missing_keys) + len(keys)
         return count <= limits.ISOLATED_KEYS_MAX and all(map(session.is_register, keys))
 
-    def _guess(self, session: Session, key: Key) -> GetResult:
-        found = session.store.transactions().guess(key)
-        self._blind_guesses_left -= found is None
-        self._guessed_bytes += 0 if found is None else size_of(found)
+    def _read_speculatively(self, session: Session, key: Key) -> GetResult:
+        found = session.store.transactions().read_speculatively(key)
+        self._assumed_absent_left -= found is None
+        self._speculative_bytes += 0 if found is None else size_of(found)
         return found or _ABSENT

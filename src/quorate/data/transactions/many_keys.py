@@ -202,7 +202,7 @@ async def _until_done(
     inner = session.fork()
     inner.account = EVERYTHING
     began_ms, writes = session.database.clock.monotonic_ms(), need is Need.WRITE
-    attempts = Attempts(inner, began_ms, guesses=writes, reserves=not (writes and _is_large(keys)))
+    attempts = Attempts(inner, began_ms, speculates=writes, reserves=not (writes and _is_large(keys)))
 
     async def repeat() -> T:
         while True:

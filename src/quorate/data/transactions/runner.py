@@ -18,7 +18,7 @@ from quorate.data.keys import Key, is_same_version, require_lasting_kind, requir
 from quorate.data.session import Failed, Operation, Session, size_of
 from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.commit import commit
-from quorate.data.transactions.doubts import Doubt
+from quorate.data.transactions.in_doubt import InDoubtCommit
 from quorate.data.transactions.workspace import Fetched, Workspace
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Context
@@ -151,7 +151,7 @@ class _Batch:
             del self._database.waiting[self._locked]
         self._was_shared = len(self._transactions) > 1
         self._session.resolve_ms = max([one.session.resolve_ms for one in self._transactions])
-        self._attempts = Attempts(self._session, self._began_ms, guesses=True)
+        self._attempts = Attempts(self._session, self._began_ms, speculates=True)
         try:
             return await self._session.outcome(self._attempt_until_committed())
         except WatchedKeyChanged as changed:
@@ -201,18 +201,18 @@ class _Batch:
                 await self._supply(workspace)
                 # Lock the keys, since a lost race would be expensive. The youngest ticket takes no lock from a rival
                 # that is already running.
-                begins_turn = self._is_large() and workspace.has_written() and attempts.take_ticket(last=True)
-                if begins_turn or workspace.missing_listings or not self._may_keep_reads():
+                takes_locks = self._is_large() and workspace.has_written() and attempts.take_ticket(last=True)
+                if takes_locks or workspace.missing_listings or not self._may_keep_reads():
                     reads.clear()
                 return None
             writes = workspace.writes()
         except (WatchedKeyChanged, Failed, CallerError):
-            if not attempts.has_guessed:
+            if not attempts.has_speculated:
                 raise
         else:
-            if writes or not attempts.has_guessed or await attempts.confirm(workspace.versions()):
+            if writes or not attempts.has_speculated or await attempts.confirm(workspace.versions()):
                 return workspace, outcomes, writes
-        attempts.stop_guessing()
+        attempts.stop_speculating()
         reads.clear()
         return None
 
@@ -244,14 +244,14 @@ class _Batch:
             return self._counted(await self._attempts.read(key, len(self._keys), self._is_contended(key)))
 
         if not reads:
-            if self._is_large() and await self._attempts.wait_for_turn(self._locked, len(self._keys)):
+            if self._is_large() and await self._attempts.lock_first(self._locked, len(self._keys)):
                 self._keys = list(self._locked)  # A rival has probably done the work, so the extra keys may differ now.
             self._read_ms = self._database.clock.monotonic_ms()
             self._hold(-self._held_bytes)
         spares = self._is_large() and self._attempts.lost_races < _DECLARED_RACES_MAX
         unreserved = set(self._keys[len(self._locked) :] if spares else ())
-        for key in self._keys if self._attempts.only_guesses(len(self._keys)) else ():
-            if key not in reads and (found := self._attempts.guess(key)) is not None:
+        for key in self._keys if self._attempts.only_speculates(len(self._keys)) else ():
+            if key not in reads and (found := self._attempts.read_speculatively(key)) is not None:
                 reads[key] = self._counted(found)
         if keys := [key for key in self._keys if key not in reads]:
             reads.update(zip(keys, await for_each(self._session, keys, read), strict=True))
@@ -331,8 +331,8 @@ class _Batch:
         self._hold(-self._held_bytes)
         self._attempts.end()
         try:
-            if isinstance(outcomes, Failure) and self._attempts.doubt is not None:
-                self._resolve_late(self._attempts.doubt, outcomes)
+            if isinstance(outcomes, Failure) and self._attempts.in_doubt is not None:
+                self._resolve_late(self._attempts.in_doubt, outcomes)
             elif not isinstance(outcomes, Failure):
                 for transaction, outcome in zip(self._transactions, outcomes, strict=True):
                     if self._session.has_written and not isinstance(outcome, Failure):
@@ -348,7 +348,7 @@ class _Batch:
         finally:
             self._database.locks.release(self._locked)
 
-    def _resolve_late(self, doubt: Doubt, unknown: Failure) -> None:
+    def _resolve_late(self, in_doubt: InDoubtCommit, unknown: Failure) -> None:
         """Keep asking about an in-doubt commit, without the local lock, for the transactions that need its outcome.
 
         The others get "unknown" now. If the commit did not happen, those that still wait run again.
@@ -364,7 +364,7 @@ class _Batch:
             return bool(waiting)
 
         def end(result: PutResult | Failure | None) -> None:
-            doubt.close()
+            in_doubt.close()
             if isinstance(result, PutResult) and not result.done:
                 if is_wanted():
                     _Batch([one for one, _ in waiting], self._locked, self._watched, self._alone).start()
@@ -377,7 +377,7 @@ class _Batch:
                     transaction.session.has_written = True
                 self._reply(transaction, failure or outcome)
 
-        steps.run(doubt.resolve(is_wanted), end)
+        steps.run(in_doubt.resolve(is_wanted), end)
 
     def _reply(self, transaction: _Transaction, outcome: Any) -> None:
         failed = type(outcome) in (Failure, WatchedKeyChanged)

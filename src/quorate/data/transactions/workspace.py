@@ -339,7 +339,7 @@ class Workspace:
         if names is not None and record is not None and elements is None and len(record.elements) >= ELEMENTS_MIN:
             elements = None if is_paged(record) else ElementList(record)
         if names is not None and record is not None and elements is not None and elements.can_edit(request, names):
-            record = elements.excerpt(record, names)
+            record = elements.partial_record(record, names)
         else:
             record, elements = before.whole(), None
         value = self._value_of(request, record, may_page=elements is None and bool(request.changes))

@@ -162,4 +162,4 @@ class DroppedBuckets:
             pending = pending_in(unpack(key, stored)[2])
         except (DamagedRecord, msgspec.DecodeError):
             return True  # If it has a mark that counts, so has another replica.
-        return pending is None or await self._recovery.resolve_marked(key, pending.marks)
+        return pending is None or await self._recovery.resolve_intents_of(key, pending.commit_records)

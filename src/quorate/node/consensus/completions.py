@@ -27,9 +27,9 @@ from quorate.node.consensus.register_types import ForwardResult, Sender
 from quorate.node.requests import Delivery, PutRequest
 from quorate.node.retries.operations import FORGOTTEN
 
-RECEIPTS_BYTES_MAX: Final = 256 * KIB
+REPLIES_BYTES_MAX: Final = 256 * KIB
 """Maximum total size of the replies that one register stores."""
-RECEIPT_SMALL_BYTES: Final = 256
+SMALL_REPLY_BYTES: Final = 256
 """A reply up to this size is stored even if the register's replies exceed their total limit."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -51,15 +51,15 @@ def is_final(failure: Failure) -> bool:
 class _Ledger:
     """One sender's completion records: the mutable form of a `Sender`."""
 
-    __slots__ = ("floor", "incarnation", "receipts")
+    __slots__ = ("floor", "incarnation", "results")
 
     def __init__(self, sender: Sender | None) -> None:
         self.incarnation: int = _NEVER if sender is None else sender.incarnation
         self.floor: int = 0 if sender is None else sender.floor
-        self.receipts: dict[int, ForwardResult] = {} if sender is None else {one.number: one for one in sender.receipts}
+        self.results: dict[int, ForwardResult] = {} if sender is None else {one.number: one for one in sender.results}
 
 
-class Receipts:
+class CompletionRecords:
     """One register's completion records, while a proposer applies requests. Each sender's are unpacked on demand."""
 
     __slots__ = ("_bytes", "_ledgers", "_senders", "changed")
@@ -71,8 +71,8 @@ class Receipts:
         self.changed = False
         for sender in senders:
             self._senders[sender.member] = sender
-            for receipt in sender.receipts:
-                self._bytes += len(receipt.reply)
+            for completion in sender.results:
+                self._bytes += len(completion.reply)
 
     def earlier(self, delivery: Delivery) -> PutResult | Failure | None:
         """Return the reply to a write that has already run or been superseded, or None if it must be applied now."""
@@ -81,28 +81,28 @@ class Receipts:
             return None
         if ledger.incarnation > incarnation or number < ledger.floor:
             return _SUPERSEDED
-        receipt = ledger.receipts.get(number)
-        if receipt is None:
+        completion = ledger.results.get(number)
+        if completion is None:
             return None
-        if not receipt.reply:
-            return _SUPERSEDED if delivery.attempt < receipt.attempt else None
+        if not completion.reply:
+            return _SUPERSEDED if delivery.attempt < completion.attempt else None
         try:
-            result: PutResult = _decode(receipt.reply)
+            result: PutResult = _decode(completion.reply)
         except msgspec.DecodeError:
             return _REPLY_LOST
         return result
 
     def note(self, delivery: Delivery, request: PutRequest, result: PutResult | Failure) -> None:
         """Store the result of a write that has just been applied or refused."""
-        receipts, number = self._advance(delivery), delivery.number
+        results, number = self._advance(delivery), delivery.number
         reply = b""
         if isinstance(result, PutResult) and result.done:
             if result.before is not None and not request.condition:
                 result = replace(result, before=_without_values(result.before))
             reply = _encode(result)
-            if len(reply) > RECEIPT_SMALL_BYTES and self._bytes + len(reply) > RECEIPTS_BYTES_MAX:
+            if len(reply) > SMALL_REPLY_BYTES and self._bytes + len(reply) > REPLIES_BYTES_MAX:
                 reply = _TOO_LARGE
-        receipts[number] = ForwardResult(number, delivery.attempt, reply)
+        results[number] = ForwardResult(number, delivery.attempt, reply)
         self._bytes += len(reply)
         self.changed = True
 
@@ -115,19 +115,19 @@ class Receipts:
     def _advance(self, delivery: Delivery) -> dict[int, ForwardResult]:
         """Drop the completion records that the sender no longer needs, and return its remaining ones."""
         ledger, incarnation, floor = self._ledger(delivery.member), delivery.incarnation, delivery.floor
-        receipts, restarted = ledger.receipts, ledger.incarnation < incarnation
+        results, restarted = ledger.results, ledger.incarnation < incarnation
         if restarted or ledger.floor < floor:
             ledger.incarnation, ledger.floor = incarnation, floor
-            for number in [number for number in receipts if restarted or number < floor]:
-                self._bytes -= len(receipts.pop(number).reply)
-        return receipts
+            for number in [number for number in results if restarted or number < floor]:
+                self._bytes -= len(results.pop(number).reply)
+        return results
 
     def stored(self, members: Container[int]) -> tuple[Sender, ...]:
         """Return the completion records in their stored form, without those of nodes that have left the cluster."""
         senders = self._senders
         for member, ledger in self._ledgers.items():
             if ledger.incarnation != _NEVER:
-                senders[member] = Sender(member, ledger.incarnation, ledger.floor, tuple(ledger.receipts.values()))
+                senders[member] = Sender(member, ledger.incarnation, ledger.floor, tuple(ledger.results.values()))
         return tuple([sender for member, sender in senders.items() if member in members])
 
 

@@ -56,7 +56,7 @@ from quorate.node.requests import Delivery, PutRequest
 from quorate.node.retries.operations import FORGOTTEN
 from quorate.node.transactions import intents
 from quorate.node.transactions.intents import Blocked
-from quorate.node.transactions.protocol import APPLY, RESERVE, is_ordinary, needs_lasting_marks, needs_sync
+from quorate.node.transactions.protocol import APPLY, RESERVE, is_ordinary, needs_commit_records, needs_sync
 from quorate.node.transactions.traces import trace_left_by
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import digest_of
@@ -88,7 +88,7 @@ def _surely_writes(request: PutRequest) -> bool:
     return request.repeated or not (request.condition or request.changes or request.delete)
 
 
-def _takes_guess(one: WaitingRequest) -> bool:
+def _is_speculative(one: WaitingRequest) -> bool:
     request = one.request
     return (
         isinstance(request, PutRequest)
@@ -214,7 +214,7 @@ class RegisterOperation:
         self._others = [member for member in others if node.peers.connected(member)]
         if not is_majority(self._sides, [node.ports.number, *self._others]):
             self._lack(others)
-        elif self._goes_on():
+        elif self._continues_round():
             self._propose(self._held.register, decided=False)
         elif self._changes_nothing():
             self._ask(NO_BALLOT)
@@ -287,7 +287,7 @@ class RegisterOperation:
     def _proposer(self) -> int:
         return make_actor(self._node.ports.number, self._node.storage.epochs.born)
 
-    def _goes_on(self) -> bool:
+    def _continues_round(self) -> bool:
         """True if this process wrote the key last under the current ring, and so may skip the prepare phase."""
         ballot = self._held.ballot
         return (
@@ -345,7 +345,7 @@ class RegisterOperation:
             if not send(member, message) and member in self._awaited:
                 self._awaited.remove(member)
         if number == self._id:
-            self._look_at_others()
+            self._check_majority()
 
     def _on_own(self, number: int, durable: bool) -> None:
         """Count this node's own promise or vote once it is durable."""
@@ -371,7 +371,7 @@ class RegisterOperation:
         self._outbid = max(self._outbid, message.promised)
         if message.promised != NO_BALLOT:
             self._give_up_phase_later()
-        self._look_at_others()
+        self._check_majority()
 
     def _register_in(self, message: RegisterReply) -> Register | None:
         """Return the replica's copy, which a reply omits if it equals ours. Raises `PeerError`."""
@@ -401,7 +401,7 @@ class RegisterOperation:
             placement = bucket.placement_of(self._key)
             self._node.cross_region.send(self._key, self._body, bucket.flags, placement, None, self._push)
 
-    def _look_at_others(self) -> None:
+    def _check_majority(self) -> None:
         """Retry or fail if the current phase can no longer reach a majority."""
         waiting = self._awaited.copy()
         if not self._registers.abstains(self._key):
@@ -453,15 +453,15 @@ class RegisterOperation:
             return
         ballot = self._ballot
         # The proposer continues its own round, with no wait in which it could be overtaken.
-        goes_on = ballot == NO_BALLOT and not decided
+        continues_round = ballot == NO_BALLOT and not decided
         if ballot == NO_BALLOT:  # No prepare phase has run.
             if not value.changed:
-                if all(_takes_guess(one) for one in self._requests):
+                if all(_is_speculative(one) for one in self._requests):
                     self._answer()
                 else:
                     self._ask(NO_BALLOT)
                 return
-            if base is not self._held.register or not (goes_on or self._goes_on()):
+            if base is not self._held.register or not (continues_round or self._continues_round()):
                 self._prepare()
                 return
             ballot = self._held.ballot
@@ -473,7 +473,7 @@ class RegisterOperation:
             self._fail("caller", _TOO_LARGE)
         elif self._registers.frozen and value.pending != pending_of(self._held.register):
             self._fail("overloaded", "a transaction on this key waits for a backup to begin")
-        elif not goes_on and self._is_overtaken(ballot):
+        elif not continues_round and self._is_overtaken(ballot):
             self._retry_later()
         else:
             self._accept(ballot, body, value, events.marker)
@@ -510,9 +510,9 @@ class RegisterOperation:
         """Apply one request, unless it repeats a write that the register may have forgotten."""
         request, node, key = one.request, self._node, self._key
         delivery = request.delivery if isinstance(request, PutRequest) else None
-        if delivery is not None and self._may_have_dropped_receipt(delivery):
+        if delivery is not None and self._may_have_dropped_completion(delivery):
             return Failure("unknown", FORGOTTEN)
-        if self._bucket.converting and isinstance(request, PutRequest) and needs_lasting_marks(request.step):
+        if self._bucket.converting and isinstance(request, PutRequest) and needs_commit_records(request.step):
             return _CONVERTING
         if not (isinstance(request, PutRequest) and request.operation) or request.operation in value.refused:
             return _applied(value, request)
@@ -529,7 +529,7 @@ class RegisterOperation:
             recent.note_register(key, listed, value.record, value.operations)
         return result
 
-    def _may_have_dropped_receipt(self, delivery: Delivery) -> bool:
+    def _may_have_dropped_completion(self, delivery: Delivery) -> bool:
         view = self._node.view
         if delivery.member not in view.names:  # Registers keep completion records only for members.
             return delivery.attempt > 0 or self._version > delivery.ring_version
@@ -594,7 +594,7 @@ class RegisterOperation:
     def on_disconnected(self, member: int) -> None:
         if member in self._awaited:
             self._awaited.remove(member)
-            self._look_at_others()
+            self._check_majority()
 
     def owed(self) -> Iterable[tuple[int, float]]:
         return [(member, self._outcomes.asked_ms(member)) for member in self._awaited]

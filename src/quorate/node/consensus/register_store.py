@@ -31,7 +31,7 @@ from quorate.node.consensus.registers import (
     trace_in,
 )
 from quorate.node.transactions.intent_types import Pending
-from quorate.node.transactions.intents import is_marked
+from quorate.node.transactions.intents import has_commit_record
 from quorate.node.transactions.traced_buckets import TracedBuckets
 from quorate.storage.commit_queue import CommitQueue
 
@@ -208,7 +208,11 @@ class RegisterStore:
         if pending is None or not self.syncs_transactions:
             return False
         on_disk = None if key in self.syncing else pending_of(held.register)
-        return not all(is_marked(on_disk, mark.transaction) for mark in pending.marks if mark.keys)
+        return not all(
+            has_commit_record(on_disk, commit_record.transaction)
+            for commit_record in pending.commit_records
+            if commit_record.keys
+        )
 
     def syncs_copy(self, body: bytes) -> bool:
         """True if a copy from repair, transfer or restore needs a sync, as it may replace a transaction's synced

@@ -46,7 +46,7 @@ class Sender(msgspec.Struct, array_like=True, frozen=True, gc=False):
     incarnation: Count
     floor: Count
     """The member no longer waits for any write with a lower number."""
-    receipts: tuple[ForwardResult, ...]
+    results: tuple[ForwardResult, ...]
 
 
 class Register(Record, frozen=True):

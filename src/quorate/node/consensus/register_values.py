@@ -28,7 +28,7 @@ from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Context, Dot, Record
 from quorate.dynamo.versions.version_vectors import end_of_block
-from quorate.node.consensus.completions import Receipts
+from quorate.node.consensus.completions import CompletionRecords
 from quorate.node.consensus.register_types import Sender
 from quorate.node.consensus.registers import operations_of, pending_of, refused_by, senders_of, shortened
 from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT, IF_UNCHANGED, Change, is_long
@@ -63,9 +63,9 @@ class RegisterValue:
 
     __slots__ = (
         "_clock",
+        "_completions",
         "_name",
         "_pending_before",
-        "_receipts",
         "_refused_before",
         "_rules",
         "_senders",
@@ -105,7 +105,7 @@ class RegisterValue:
         self.pending = self._pending_before = pending_of(base)
         """The key's intent and commit records. Only `node.transactions.intents` changes or obeys them."""
         self._senders = senders_of(base)
-        self._receipts: Receipts | None = None
+        self._completions: CompletionRecords | None = None
         """The completion records, unpacked when the first forwarded write needs them."""
         self.dot: Dot | None = None
         """The dot of the latest write; None if no request has changed the value."""
@@ -113,7 +113,7 @@ class RegisterValue:
     @property
     def changed(self) -> bool:
         """True if the requests have changed anything that the register stores."""
-        if self._receipts is not None and self._receipts.changed:
+        if self._completions is not None and self._completions.changed:
             return True
         return self.dot is not None or self.refused != self._refused_before or self.pending is not self._pending_before
 
@@ -138,7 +138,7 @@ class RegisterValue:
 
     def senders(self, members: Container[int]) -> tuple[Sender, ...]:
         """Return the completion records to store with the register."""
-        return self._senders if self._receipts is None else self._receipts.stored(members)
+        return self._senders if self._completions is None else self._completions.stored(members)
 
     def apply(self, request: Request) -> Result:
         """Apply one request, and return its result or failure."""
@@ -147,9 +147,9 @@ class RegisterValue:
         return self._apply(request)
 
     def _apply_once(self, request: PutRequest, delivery: Delivery) -> Result:
-        if self._receipts is None:
-            self._receipts = Receipts(self._senders)
-        earlier = self._receipts.earlier(delivery)
+        if self._completions is None:
+            self._completions = CompletionRecords(self._senders)
+        earlier = self._completions.earlier(delivery)
         if earlier is not None:
             return earlier
         result = self._apply(request)
@@ -157,7 +157,7 @@ class RegisterValue:
         if delivery.attempt and self.record is None:
             self._write(b"", "", TOMBSTONE, 0)  # A completion record needs a record to live in.
         if delivery.attempt or self.changed:
-            self._receipts.note(delivery, request, result)
+            self._completions.note(delivery, request, result)
         return result
 
     def delete_if_expired(self) -> None:
@@ -239,7 +239,7 @@ class RegisterValue:
 
     def _change(self, changes: tuple[Change, ...]) -> PutResult:
         if len(changes) == 1 and changes[0].name == EXPIRY:
-            return self._change_lifetime(changes[0])
+            return self._change_expiry(changes[0])
         return self._done(self._write_elements(changes))
 
     def _write_elements(self, changes: tuple[Change, ...]) -> tuple[object, ...]:
@@ -254,7 +254,7 @@ class RegisterValue:
             self.record, self.dot = shortened(write.result()), write.elements.dot
         return outcomes
 
-    def _change_lifetime(self, change: Change) -> PutResult:
+    def _change_expiry(self, change: Change) -> PutResult:
         """Change the TTL, which gives the key a new version although its value stays."""
         before, record, expiry_ms = self._read(), self.record, change.value
         assert isinstance(expiry_ms, int)

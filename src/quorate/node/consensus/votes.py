@@ -42,7 +42,7 @@ from quorate.storage.documents import opened, sealed
 log = logging.getLogger(__name__)
 
 FORGOTTEN_KEY: Final = b"forgotten register votes"
-LOOK_INTERVAL_MS: Final = 100.0
+CHECK_INTERVAL_MS: Final = 100.0
 RENEWAL_INTERVAL_MS: Final = 2_000.0
 _EVERY_VERSION: Final = -1
 _END: Final = b"\xff\xff\xff"
@@ -101,7 +101,7 @@ class RegisterVotes:
         if lost_memory or engine.report.may_have_lost_writes or self._promises.damaged:
             self._forget_all()
         elif self._forgotten is not None:
-            self._look()
+            self._check()
 
     def forget(self) -> None:
         """Abstain on all registers, because this store has forgotten votes. Raises `StorageError`."""
@@ -130,7 +130,7 @@ class RegisterVotes:
     def _abstain(self) -> None:
         self._note(_EVERY_VERSION)
         if not self._looking:
-            self._look()
+            self._check()
 
     def abstains(self, key: bytes) -> bool:
         """True if this node may have forgotten a promise or an accepted value of the register `key`."""
@@ -158,19 +158,19 @@ class RegisterVotes:
         self._ports.engine.write([(Space.META, FORGOTTEN_KEY, document)])
         self._forgotten = version
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         """Advance the recovery, and check again later until it is finished."""
         self._looking = self._forgotten is not None
         if self._forgotten is None:
             return
-        self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._look)
+        self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._check)
         if self._view.serves:
             try:
-                self._go_on()
+                self._advance()
             except StorageError as error:
                 log.debug("the disk has failed, which fences the node: it goes on abstaining (%s)", error)
 
-    def _go_on(self) -> None:
+    def _advance(self) -> None:
         """Take the next step towards voting again, if it is possible now. Raises `StorageError`."""
         assert self._forgotten is not None, "this is asked while votes are forgotten"
         version = self._view.version

@@ -109,7 +109,7 @@ class _Watchers:
         self._entries: dict[bytes, dict[_Id, _Entry]] = {}
         """Storage key → the watches on that key."""
         self._count = 0
-        self._turns: dict[bytes, _Id] = {}
+        self._woken: dict[bytes, _Id] = {}
         """Storage key → the watch that was woken last, until its node responds or times out."""
         self._due: set[bytes] = set()
         self._sweeps = False
@@ -119,8 +119,8 @@ class _Watchers:
     def on_watch(self, member: int, message: WatchKey, age_ms: float) -> None:
         key, watch = message.key, (member, message.number)
         self._drop(key, watch)
-        if self._turns.get(key) == watch:
-            del self._turns[key]
+        if self._woken.get(key) == watch:
+            del self._woken[key]
         if message.seen is not None and self._count < limits.WATCHES_MAX:
             entry = _Entry(message.seen, message.since_ms, self._ports.clock.monotonic_ms())
             self._entries.setdefault(key, {})[watch] = entry
@@ -155,20 +155,20 @@ class _Watchers:
             (one.since_ms, watch) for watch, one in entries.items() if not descends(one.seen.clock, register.clock)
         ]
         for since_ms, watch in sorted(behind):
-            if since_ms and key in self._turns:
+            if since_ms and key in self._woken:
                 break
             self._drop(key, watch)
             if since_ms:
-                self._begin_turn(key, watch)
+                self._await_response(key, watch)
             self._wake(*watch)
 
-    def _begin_turn(self, key: bytes, watch: _Id) -> None:
+    def _await_response(self, key: bytes, watch: _Id) -> None:
         def on_time() -> None:
-            if self._turns.get(key) is watch:
-                del self._turns[key]
+            if self._woken.get(key) is watch:
+                del self._woken[key]
                 self._check_soon(key)
 
-        self._turns[key] = watch
+        self._woken[key] = watch
         distance_ms = 4 * self._node.peers.patience_ms(watch[:1])
         self._ports.scheduler.call_later(limits.WATCH_TURN_MS + distance_ms, on_time)
 

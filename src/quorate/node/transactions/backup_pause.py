@@ -22,7 +22,7 @@ from quorate.net.waits import pause, run
 from quorate.node.consensus.register_store import RegisterStore
 
 T = TypeVar("T")
-_LOOK_MS: Final = 5
+_POLL_MS: Final = 5
 
 
 class BackupPause:
@@ -55,7 +55,7 @@ class BackupPause:
     async def outside(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Wait until no pause is in force, and then run work that changes intents or commit records."""
         while self.holds:
-            await pause(self._ports, _LOOK_MS)
+            await pause(self._ports, _POLL_MS)
         self._running += 1
         result = await work()
         self._running -= 1
@@ -109,4 +109,4 @@ class BackupPause:
     async def _drained(self) -> None:
         ends_ms = self._ports.clock.monotonic_ms() + BACKUP_DRAIN_MS_MAX
         while self._running and self._ports.clock.monotonic_ms() < ends_ms:
-            await pause(self._ports, _LOOK_MS)
+            await pause(self._ports, _POLL_MS)

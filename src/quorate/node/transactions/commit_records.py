@@ -24,7 +24,7 @@ from quorate.node.transactions.protocol import APPLY, FORGET
 from quorate.node.transactions.steps import send, send_to_all
 
 FORGET_AFTER_MS: Final = 3_000
-_LOOK_INTERVAL_MS: Final = 50
+_CHECK_INTERVAL_MS: Final = 50
 _TOGETHER_MAX: Final = 32
 
 
@@ -42,7 +42,7 @@ class _Primary:
         back."""
 
 
-class OwnMarks:
+class OwnCommitRecords:
     """Tracks the commit records that this node has written, until it has removed them."""
 
     def __init__(self, node: NodeContext, backup_pause: BackupPause) -> None:
@@ -65,14 +65,14 @@ class OwnMarks:
             finished.append(unsynced.transaction)
         return finished
 
-    def on_committed(self, primary: KeyName, mark: CommitRecord, removed: Sequence[int]) -> bool:
+    def on_committed(self, primary: KeyName, commit_record: CommitRecord, removed: Sequence[int]) -> bool:
         """Note a commit. If this returns True, apply its intents without a sync; else sync, and call `on_finished`."""
         known = self._entry(primary, renews=True, removed=removed)
-        repeats = known.latest_keys == mark.keys and 0 < len(mark.keys) <= limits.FAN_OUT_REQUESTS_MAX
-        known.latest_keys = mark.keys
+        repeats = known.latest_keys == commit_record.keys and 0 < len(commit_record.keys) <= limits.FAN_OUT_REQUESTS_MAX
+        known.latest_keys = commit_record.keys
         if repeats and known.unsynced is None:
-            known.unsynced = mark
-        return known.unsynced is mark
+            known.unsynced = commit_record
+        return known.unsynced is commit_record
 
     def on_finished(self, primary: KeyName, transaction: int) -> None:
         finished = self._entry(primary).finished
@@ -92,10 +92,10 @@ class OwnMarks:
                 self._primaries[primary] = self._primaries.pop(primary)
         if not self._is_looking:
             self._is_looking = True
-            ports.scheduler.call_later(_LOOK_INTERVAL_MS, self._look)
+            ports.scheduler.call_later(_CHECK_INTERVAL_MS, self._check)
         return known
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         ports, due = self._node.ports, list[tuple[KeyName, _Primary]]()
         old_ms = ports.clock.monotonic_ms() - FORGET_AFTER_MS
         for primary, known in self._primaries.items():
@@ -106,7 +106,7 @@ class OwnMarks:
             del self._primaries[primary]
         self._is_looking = bool(self._primaries)
         if self._is_looking:
-            ports.scheduler.call_later(_LOOK_INTERVAL_MS, self._look)
+            ports.scheduler.call_later(_CHECK_INTERVAL_MS, self._check)
         if due:
             run(self._forget_all(due), lambda _: None)
 
@@ -118,8 +118,10 @@ class OwnMarks:
             await together(started(*one) for one in due[at : at + _TOGETHER_MAX])
 
     async def _forget(self, primary: KeyName, known: _Primary) -> None:
-        finished, mark = known.finished, known.unsynced
-        if mark is not None and await send_to_all(self._node, mark.keys, Step(APPLY, mark.transaction)):
-            finished.append(mark.transaction)
+        finished, commit_record = known.finished, known.unsynced
+        if commit_record is not None and await send_to_all(
+            self._node, commit_record.keys, Step(APPLY, commit_record.transaction)
+        ):
+            finished.append(commit_record.transaction)
         if finished:
             await send(self._node, PutRequest(*primary, step=Step(FORGET, finished=tuple(finished))))

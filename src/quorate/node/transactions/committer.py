@@ -24,7 +24,7 @@ from quorate.node.pages.replica.tree_builder import TreeBuilder
 from quorate.node.requests import PutRequest
 from quorate.node.router import Router
 from quorate.node.transactions.backup_pause import BackupPause
-from quorate.node.transactions.commit_records import FORGET_AFTER_MS, OwnMarks
+from quorate.node.transactions.commit_records import FORGET_AFTER_MS, OwnCommitRecords
 from quorate.node.transactions.intent_types import CommitRecord, Intent, KeyName, Step
 from quorate.node.transactions.protocol import (
     ABORTED,
@@ -43,7 +43,7 @@ from quorate.node.transactions.protocol import (
     Watch,
     primary_of,
 )
-from quorate.node.transactions.speculative_reads import guess
+from quorate.node.transactions.speculative_reads import read_speculatively
 from quorate.node.transactions.steps import Answer, ask_primary, send, send_some, send_to_all
 
 _AGAIN: Final = CommitResult(False)
@@ -59,10 +59,10 @@ class Committer:
     def __init__(self, node: Router, backup_pause: BackupPause) -> None:
         self._node = node
         self._backup_pause = backup_pause
-        self._guess = partial(guess, node)
+        self._read_speculatively = partial(read_speculatively, node)
         self.watches = Watches(node)
         self._builder = TreeBuilder(node)
-        self._marks = OwnMarks(node, backup_pause)
+        self._commit_records = OwnCommitRecords(node, backup_pause)
 
     def commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
         if sum([len(write.bucket) + len(write.key) for write in request.writes]) > limits.COMMIT_NAMES_BYTES_MAX:
@@ -75,15 +75,15 @@ class Committer:
         commit = _Commit(self._node, request, self._distance_ms())
         run(self._backup_pause.outside(partial(self._run, commit, reply)), _ignore)
 
-    def guess(self, key: KeyName) -> GetResult | None:
-        return self._guess(self._live(key))
+    def read_speculatively(self, key: KeyName) -> GetResult | None:
+        return self._read_speculatively(self._live(key))
 
     def reserve(
-        self, key: KeyName, ticket: int, lease_ms: int, may_guess: bool, reply: Callable[[GetResult | None], None]
+        self, key: KeyName, ticket: int, lease_ms: int, may_speculate: bool, reply: Callable[[GetResult | None], None]
     ) -> None:
         most_ms = max(lease_ms, limits.INTENT_WAIT_MS_MAX)
         step = Step(RESERVE, self._node.ports.number, ticket, lease_ms=min(lease_ms + self._distance_ms(), most_ms))
-        request = PutRequest(*self._live(key), w=int(may_guess), timeout_ms=2 * most_ms, step=step)
+        request = PutRequest(*self._live(key), w=int(may_speculate), timeout_ms=2 * most_ms, step=step)
         self._node.put(request, lambda answer: reply(answer.before if isinstance(answer, PutResult) else None))
 
     def release(self, keys: Sequence[KeyName], ticket: int) -> None:
@@ -117,7 +117,7 @@ class Committer:
     def bucket_epoch(self, bucket: bytes) -> int:
         return self._node.view.bucket_epochs.entry(bucket).live
 
-    def receipts_last_ms(self) -> int:
+    def completion_records_last_ms(self) -> int:
         return max(self._node.ports.options.grace_ms, limits.COLLECT_QUIET_MS) // 2
 
     def builder(self) -> TreeBuilder | None:
@@ -131,15 +131,15 @@ class Committer:
         return int(4 * self._node.peers.patience_ms(self._node.view.other_numbers))
 
     async def _run(self, commit: _Commit, reply: Callable[[CommitResult | Failure], None]) -> None:
-        node, intent, marks = self._node, commit.intent, self._marks
-        unsynced, syncs_later = marks.unsynced(intent.primary), False
+        node, intent, commit_records = self._node, commit.intent, self._commit_records
+        unsynced, syncs_later = commit_records.unsynced(intent.primary), False
         result = await commit.prepare()
         if result is None:
-            finished = marks.removable(intent.primary, unsynced, commit.prepared)
+            finished = commit_records.removable(intent.primary, unsynced, commit.prepared)
             result = await commit.decide(tuple(finished))
             if isinstance(result, CommitResult) and result.done:
-                mark = CommitRecord(intent.transaction, commit.written)
-                syncs_later = marks.on_committed(intent.primary, mark, finished)
+                commit_record = CommitRecord(intent.transaction, commit.written)
+                syncs_later = commit_records.on_committed(intent.primary, commit_record, finished)
         if isinstance(result, Failure) and result.kind == "unknown":
             reply(result)  # The intents stay, and `recovery` resolves them.
             return
@@ -156,7 +156,7 @@ class Committer:
         step = Step(action, intent.transaction, lease_ms=FORGET_AFTER_MS if syncs_later else 0)
         resolved = await send_to_all(node, commit.prepared, step, timeout_ms)
         if done and resolved and not syncs_later:
-            marks.on_finished(intent.primary, intent.transaction)
+            commit_records.on_finished(intent.primary, intent.transaction)
         if not replies_first:
             reply(result)
 
@@ -242,11 +242,11 @@ class _Commit:
             if verdict == COMMITTED:
                 return CommitResult(True, self._outcomes)
             if verdict == ABORTED:
-                return _AGAIN if self._mark_would_remain(since_sent()) else answer
+                return _AGAIN if self._commit_record_would_remain(since_sent()) else answer
             await pause(self._node.ports, _RETRY_MS)
         return answer
 
-    def _mark_would_remain(self, sent_ms_ago: float) -> bool:
+    def _commit_record_would_remain(self, sent_ms_ago: float) -> bool:
         """True if a commit record would still exist. It is removed when old, or by a change of `conflicts` and back."""
         return sent_ms_ago < limits.COMMIT_MARK_KEPT_MS / 2 and self._node.view.version < self._ring_version + 2
 

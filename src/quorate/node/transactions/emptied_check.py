@@ -33,7 +33,7 @@ from quorate.node.transactions.traces import Traces
 
 log = logging.getLogger(__name__)
 
-LOOK_INTERVAL_MS: Final = 100.0
+CHECK_INTERVAL_MS: Final = 100.0
 ASK_INTERVAL_MS: Final = 2_000.0
 
 
@@ -87,21 +87,21 @@ class EmptiedCheck:
     def look_again(self) -> None:
         """Decide again, because the ring has changed or another member has become reachable."""
         self._judged = False
-        self._look()
+        self._check()
 
     def _tick(self) -> None:
-        self._look()
+        self._check()
         if self._note.version:
-            self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._tick)
+            self._ports.scheduler.call_later(CHECK_INTERVAL_MS, self._tick)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         try:
             if self._note.version:
-                self._go_on()
+                self._advance()
         except StorageError as error:
             log.debug("the disk has failed, which fences the node: it goes on abstaining (%s)", error)
 
-    def _go_on(self) -> None:
+    def _advance(self) -> None:
         """Ask the members, update the note, and drop it when it is no longer needed. Raises `StorageError`."""
         view, note = self._view, self._note
         knows_ring = view.serves and view.version >= self._rings.chain.ring.version
@@ -121,11 +121,11 @@ class EmptiedCheck:
         self._ask(connected)
         if not self._judged and all(member in self._answers for member in connected):
             self._judge()
-        is_filled = not self._bootstrap.partitions and not note.votes_forgotten()
-        if self._judged and self._clear and is_filled:
+        is_bootstrapped = not self._bootstrap.partitions and not note.votes_forgotten()
+        if self._judged and self._clear and is_bootstrapped:
             self._drop()
         elif self._judged:  # During bootstrap, members that have yet to connect are not worth a notice.
-            self._announce(self._lost if is_filled else self._lost._replace(silent=()))
+            self._announce(self._lost if is_bootstrapped else self._lost._replace(silent=()))
 
     def _drop(self) -> None:
         """Delete the note, so that this node no longer abstains because of it. Raises `StorageError`."""
@@ -150,7 +150,7 @@ class EmptiedCheck:
         if member not in self._answers or answer != self._answers[member]:
             self._answers[member] = answer
             self._judged = False
-            self._ports.scheduler.call_soon(self._look)
+            self._ports.scheduler.call_soon(self._check)
 
     def _judge(self) -> None:
         view, note = self._view, self._note

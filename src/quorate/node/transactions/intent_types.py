@@ -42,7 +42,7 @@ class Pending(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """What unfinished transactions keep in a register."""
 
     intent: Intent | None = None
-    marks: Annotated[tuple[CommitRecord, ...], Meta(max_length=COMMIT_RECORDS_MAX)] = ()
+    commit_records: Annotated[tuple[CommitRecord, ...], Meta(max_length=COMMIT_RECORDS_MAX)] = ()
 
 
 class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):

@@ -90,7 +90,7 @@ def restored(
     if intent is None:
         return body
     record: Record = decode_record(body)
-    if is_marked(pending_in(body_of(intent.primary) or b""), intent.transaction):
+    if has_commit_record(pending_in(body_of(intent.primary) or b""), intent.transaction):
         record = if_committed(key, record, intent, pages)
     trace = trace_in(body)
     return encode_register(record, NO_BALLOT, trace=trace) if trace else encode_record(record)
@@ -115,8 +115,10 @@ def _committed(record: Record, intent: Intent, key: bytes, next_event: NextEvent
     return value
 
 
-def is_marked(pending: Pending | None, transaction: int) -> bool:
-    return pending is not None and any(mark.transaction == transaction for mark in pending.marks)
+def has_commit_record(pending: Pending | None, transaction: int) -> bool:
+    return pending is not None and any(
+        commit_record.transaction == transaction for commit_record in pending.commit_records
+    )
 
 
 def _get_under(intent: Intent, value: RegisterValue, request: GetRequest) -> Result | Blocked:
@@ -163,18 +165,18 @@ def _prepare(value: RegisterValue, request: PutRequest, step: Step) -> Result:
         intent, outcomes = replace(intent, write=_encode(write)), trial.outcomes[:1]
     if value.record is None:
         value.record = Record({}, [])  # An empty record holds the intent, and keeps the version of an absent key.
-    _set(value, intent, pending.marks)
+    _set(value, intent, pending.commit_records)
     return replace(DONE, outcomes=outcomes)
 
 
 def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
-    if is_marked(value.pending, step.transaction):
+    if has_commit_record(value.pending, step.transaction):
         return DONE
     _forget(value, step)
     pending = value.pending or _NOTHING
     if pending.intent is not None:
         return REFUSED
-    if len(pending.marks) >= COMMIT_RECORDS_MAX:
+    if len(pending.commit_records) >= COMMIT_RECORDS_MAX:
         return Failure("overloaded", "too many transactions on this key are unfinished", [], 100)
     result = value.apply(request)
     if not isinstance(result, PutResult):
@@ -183,12 +185,12 @@ def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
         return REFUSED
     if value.dot is None:
         value.advance()  # The proposer recognises its own proposal by its dot.
-    _set(value, None, (*pending.marks, CommitRecord(step.transaction, step.keys)))
+    _set(value, None, (*pending.commit_records, CommitRecord(step.transaction, step.keys)))
     return DONE
 
 
 def _verdict(value: RegisterValue, request: PutRequest, step: Step) -> int:
-    if is_marked(value.pending, step.transaction):
+    if has_commit_record(value.pending, step.transaction):
         return COMMITTED
     record, expected = value.record, (request.context or EMPTY_CONTEXT).clock
     clock = context_of(record).clock
@@ -212,17 +214,23 @@ def _resolve(value: RegisterValue, key: bytes, step: Step) -> None:
     if step.action == APPLY:
         after = _committed(value.record, intent, key, value.next_event, (value.pages, value.fanout))
         value.record, value.dot = after.record, after.dot or value.dot
-    _set(value, None, pending.marks)
+    _set(value, None, pending.commit_records)
 
 
 def _forget(value: RegisterValue, step: Step) -> None:
     if value.pending is not None and step.finished:
-        marks = tuple([mark for mark in value.pending.marks if mark.transaction not in step.finished])
-        _set(value, value.pending.intent, marks)
+        commit_records = tuple(
+            [
+                commit_record
+                for commit_record in value.pending.commit_records
+                if commit_record.transaction not in step.finished
+            ]
+        )
+        _set(value, value.pending.intent, commit_records)
 
 
-def _set(value: RegisterValue, intent: Intent | None, marks: tuple[CommitRecord, ...]) -> None:
-    value.pending = Pending(intent, marks) if intent is not None or marks else None
+def _set(value: RegisterValue, intent: Intent | None, commit_records: tuple[CommitRecord, ...]) -> None:
+    value.pending = Pending(intent, commit_records) if intent is not None or commit_records else None
 
 
 class _StoppedClock:

@@ -35,12 +35,12 @@ from quorate.node.transactions.protocol import (
     is_ordinary,
 )
 
-_LOOK_INTERVAL_MS: Final = 250
+_CHECK_INTERVAL_MS: Final = 250
 _BUSY: Final = Failure("overloaded", "too many requests wait for a transaction on this key", [], 100)
 _BACKING_UP: Final = Failure("overloaded", "transactions on several keys wait for a backup to begin", [], 100)
 
 
-class _Turn(NamedTuple):
+class _Lock(NamedTuple):
     ticket: int
     waiting: list[WaitingRequest]
     since_ms: float
@@ -52,14 +52,14 @@ class LockTable:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._turns: dict[bytes, _Turn] = {}
+        self._locks: dict[bytes, _Lock] = {}
         self.blocked: dict[bytes, list[WaitingRequest]] = {}
         """Storage key → the requests that found an intent. They run again when the intent is resolved."""
         self.on_blocked: Callable[[bytes], None] = lambda key: None
 
     def admit(self, key: bytes, requests: list[WaitingRequest]) -> list[WaitingRequest]:
         """Return the requests that the proposer may run now, in order. The others are answered or held back."""
-        if len(requests) == 1 and key not in self._turns and _step_of(requests[0]) is None:
+        if len(requests) == 1 and key not in self._locks and _step_of(requests[0]) is None:
             return requests
         first: list[WaitingRequest] = []
         others: list[WaitingRequest] = []
@@ -70,7 +70,7 @@ class LockTable:
             if not one.answered and (step is None or self._is_possible(one, step)):
                 if step is not None and step.action in (APPLY, DISCARD):
                     first.append(one)
-                elif self._has_turn(key, one, step, left):
+                elif self._passes_lock(key, one, step, left):
                     others.append(one)
         if first:  # Requests that an intent blocked skip the lock: they have waited for it once, and could starve.
             first += [one for one in self.blocked.pop(key, ()) if not one.answered]
@@ -98,31 +98,31 @@ class LockTable:
             one.answer(_BACKING_UP)
         return not one.answered
 
-    def _has_turn(self, key: bytes, one: WaitingRequest, step: Step | None, left: deque[WaitingRequest]) -> bool:
+    def _passes_lock(self, key: bytes, one: WaitingRequest, step: Step | None, left: deque[WaitingRequest]) -> bool:
         """True if the key's lock lets the request run now. If it releases the lock, the waiting requests join
         `left`."""
-        turn = self._turns.get(key)
-        is_own = turn is not None and step is not None and turn.ticket == step.ticket
+        lock = self._locks.get(key)
+        is_own = lock is not None and step is not None and lock.ticket == step.ticket
         if step is None or step.action == RESERVE or (step.action == WRITE and not is_own):
-            if step is not None and step.action == RESERVE and (turn is None or step.ticket <= turn.ticket):
-                last = turn or _Turn(0, [], self._node.ports.clock.monotonic_ms())
-                self._begin_turn(key, _Turn(step.ticket, last.waiting, last.since_ms), step)
-            elif turn is not None and not isinstance(one.request, GetRequest):
-                self._hold(one, turn.waiting)
+            if step is not None and step.action == RESERVE and (lock is None or step.ticket <= lock.ticket):
+                last = lock or _Lock(0, [], self._node.ports.clock.monotonic_ms())
+                self._lock(key, _Lock(step.ticket, last.waiting, last.since_ms), step)
+            elif lock is not None and not isinstance(one.request, GetRequest):
+                self._hold(one, lock.waiting)
                 if is_ordinary(step):
-                    self._give_way_in_time(key, one, turn)
+                    self._give_way_in_time(key, one, lock)
                 return False
             return True
         if step.action not in (PREPARE, GUARD, COMMIT, WRITE, RELEASE):
             return True
         if is_own:
-            left.extendleft(reversed(self._end_turn(key)))
-        if step.action == RELEASE or not (is_own or turn is None):
+            left.extendleft(reversed(self._unlock(key)))
+        if step.action == RELEASE or not (is_own or lock is None):
             one.answer(DONE if step.action == RELEASE else REFUSED)
             return False
         return True
 
-    def _begin_turn(self, key: bytes, turn: _Turn, step: Step) -> None:
+    def _lock(self, key: bytes, lock: _Lock, step: Step) -> None:
         """Lock the key. A lease beyond `INTENT_WAIT_MS_MAX` lasts only while the holder's node is connected."""
         scheduler, holder = self._node.ports.scheduler, step.transaction
 
@@ -130,29 +130,29 @@ class LockTable:
             scheduler.call_later(min(left_ms, most_ms), lambda: look(left_ms - most_ms))
 
         def look(left_ms: int) -> None:
-            if self._turns.get(key) is not turn:
+            if self._locks.get(key) is not lock:
                 return
             if left_ms > 0 and self._node.peers.connected(holder):
-                wait(left_ms, _LOOK_INTERVAL_MS)
+                wait(left_ms, _CHECK_INTERVAL_MS)
             else:
-                self._node.queues.resume(key, self._end_turn(key))
+                self._node.queues.resume(key, self._unlock(key))
 
-        self._turns[key] = turn
+        self._locks[key] = lock
         wait(step.lease_ms, INTENT_WAIT_MS_MAX)
 
-    def _give_way_in_time(self, key: bytes, write: WaitingRequest, met: _Turn) -> None:
+    def _give_way_in_time(self, key: bytes, write: WaitingRequest, met: _Lock) -> None:
         def look() -> None:
-            turn = self._turns.get(key)
-            if turn is not None and turn.waiting is met.waiting and not write.answered:
-                self._node.queues.resume(key, self._end_turn(key))
+            lock = self._locks.get(key)
+            if lock is not None and lock.waiting is met.waiting and not write.answered:
+                self._node.queues.resume(key, self._unlock(key))
 
         ports = self._node.ports
         wait_ms = self.patient_until_ms(write, met.since_ms) - ports.clock.monotonic_ms()
         ports.scheduler.call_later(max(0.0, wait_ms), look)
 
-    def _end_turn(self, key: bytes) -> list[WaitingRequest]:
+    def _unlock(self, key: bytes) -> list[WaitingRequest]:
         """Release the key's lock, and return the waiting requests: plain writes first, then by ascending ticket."""
-        return sorted(self._turns.pop(key).waiting, key=_ticket_of)
+        return sorted(self._locks.pop(key).waiting, key=_ticket_of)
 
     def _hold(self, one: WaitingRequest, waiting: list[WaitingRequest]) -> None:
         if len(waiting) >= CHANGES_WAITING_MAX:

@@ -59,7 +59,7 @@ def is_ordinary(step: Step | None) -> bool:
     return step is None or step.action == WRITE
 
 
-def needs_lasting_marks(step: Step | None) -> bool:
+def needs_commit_records(step: Step | None) -> bool:
     """True if the step is impossible while `conflicts` changes, which removes all intents and commit records."""
     return step is not None and step.action in (PREPARE, GUARD, COMMIT, CONCLUDE)
 
@@ -133,12 +133,12 @@ class Transactions(Protocol):
         """Write all keys or none, at one moment between the call and the reply."""
         ...
 
-    def guess(self, key: KeyName) -> GetResult | None:
+    def read_speculatively(self, key: KeyName) -> GetResult | None:
         """Read this node's own copy, which may be outdated or undecided. If it returns None, use a get."""
         ...
 
     def reserve(
-        self, key: KeyName, ticket: int, lease_ms: int, may_guess: bool, reply: Callable[[GetResult | None], None]
+        self, key: KeyName, ticket: int, lease_ms: int, may_speculate: bool, reply: Callable[[GetResult | None], None]
     ) -> None:
         """Lock a key and read it. Other writers wait until this ticket writes the key, or for `lease_ms`.
 
@@ -167,7 +167,7 @@ class Transactions(Protocol):
         """Return the bucket's epoch, which changes when the bucket is deleted or replaced."""
         ...
 
-    def receipts_last_ms(self) -> int:
+    def completion_records_last_ms(self) -> int:
         """Return how long a completion record surely lasts. Later it may be collected with its tombstone."""
         ...
 

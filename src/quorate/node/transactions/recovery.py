@@ -61,17 +61,19 @@ class Recovery:
         """Resolve the intent and remove the commit records in a copy of `key`. If this returns False, retry later."""
         return await self._backup_pause.outside(lambda: self._finish(key, pending))
 
-    async def resolve_marked(self, key: bytes, marks: Sequence[CommitRecord]) -> bool:
+    async def resolve_intents_of(self, key: bytes, commit_records: Sequence[CommitRecord]) -> bool:
         """Resolve all intents that depend on these commit records of the primary `key`, whether they committed or not.
 
         If this returns False, retry later.
         """
 
         async def resolve() -> bool:
-            for mark in marks:
-                intent = Intent(mark.transaction, self._ports.number, _name(key), NO_VERSION)
+            for commit_record in commit_records:
+                intent = Intent(commit_record.transaction, self._ports.number, _name(key), NO_VERSION)
                 verdict = await self._verdict(intent, CHECK)
-                if verdict is None or not await send_to_all(self._node, mark.keys, _resolution(intent, verdict)):
+                if verdict is None or not await send_to_all(
+                    self._node, commit_record.keys, _resolution(intent, verdict)
+                ):
                     return False
             return True
 
@@ -141,11 +143,11 @@ class Recovery:
         self._seen_ms = {}
         due: list[tuple[bytes, Pending, Pending]] = []
         for key, pending in self._open.items():
-            transactions = [mark.transaction for mark in pending.marks]
+            transactions = [commit_record.transaction for commit_record in pending.commit_records]
             for transaction in transactions + ([pending.intent.transaction] if pending.intent else []):
                 self._seen_ms[key, transaction] = seen_ms.get((key, transaction), now_ms)
             overdue = self._overdue(key, pending, now_ms)
-            if overdue.intent is not None or overdue.marks:
+            if overdue.intent is not None or overdue.commit_records:
                 due.append((key, pending, overdue))
         for at in range(0, len(due), limits.FAN_OUT_REQUESTS_MAX):
             chunk = due[at : at + limits.FAN_OUT_REQUESTS_MAX]
@@ -162,7 +164,9 @@ class Recovery:
             if since_ms == now_ms or not self._is_overdue(intent, since_ms, intent.patience_ms + LOOK_INTERVAL_MS):
                 intent = None
         old_ms = now_ms - limits.COMMIT_MARK_KEPT_MS
-        return Pending(intent, tuple([one for one in pending.marks if self._seen_ms[key, one.transaction] <= old_ms]))
+        return Pending(
+            intent, tuple([one for one in pending.commit_records if self._seen_ms[key, one.transaction] <= old_ms])
+        )
 
     async def _finish(self, key: bytes, pending: Pending) -> bool:
         done = True
@@ -170,18 +174,20 @@ class Recovery:
             verdict = await self._verdict(pending.intent, ABORT)
             done = verdict is not None and await self._send(key, _resolution(pending.intent, verdict))
             self._ports.count("intents_recovered", int(done))
-        for mark in pending.marks:
-            done = done and await self._remove_mark(key, mark)
+        for commit_record in pending.commit_records:
+            done = done and await self._remove_commit_record(key, commit_record)
         return done
 
-    async def _remove_mark(self, key: bytes, mark: CommitRecord) -> bool:
+    async def _remove_commit_record(self, key: bytes, commit_record: CommitRecord) -> bool:
         """Apply a commit record's intents and remove it. The local copy may be undecided, so ask the primary first."""
-        verdict = await self._verdict(Intent(mark.transaction, self._ports.number, _name(key), NO_VERSION), CHECK)
+        verdict = await self._verdict(
+            Intent(commit_record.transaction, self._ports.number, _name(key), NO_VERSION), CHECK
+        )
         if verdict != COMMITTED:
             return verdict is not None
-        if not await send_to_all(self._node, mark.keys, Step(APPLY, mark.transaction)):
+        if not await send_to_all(self._node, commit_record.keys, Step(APPLY, commit_record.transaction)):
             return False
-        return await self._send(key, Step(FORGET, finished=(mark.transaction,)))
+        return await self._send(key, Step(FORGET, finished=(commit_record.transaction,)))
 
     async def _send(self, key: bytes, step: Step) -> bool:
         return await send_to_all(self._node, [_name(key)], step)

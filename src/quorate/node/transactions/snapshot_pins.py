@@ -62,14 +62,14 @@ class SnapshotPins:
         self._pause = pause
         self._shares: dict[int, _Share] = {}
         self._rest_owed_ms = 0.0
-        self._reckoned_ms = self._ports.clock.monotonic_ms()
+        self._rest_updated_ms = self._ports.clock.monotonic_ms()
         dispatch = node.peers.dispatch
         dispatch.register(dict.fromkeys((SnapshotStep, SnapshotRead), self._on_question))
         dispatch.register(dict.fromkeys((SnapshotReply, SnapshotRows), dispatch.on_reply))
 
     def admits(self, stored: bytes) -> bool:
         """True if another snapshot of this bucket may begin. Each member limits its own pauses, whichever node asks."""
-        self._reckon()
+        self._update_rest()
         alike = sum([share.bucket == stored for share in self._shares.values()])
         has_room = len(self._shares) < SNAPSHOTS_MAX and alike < SNAPSHOTS_PER_BUCKET_MAX
         return has_room and self._rest_owed_ms <= _REST_OWED_MS_MAX
@@ -118,12 +118,12 @@ class SnapshotPins:
     def _on_drained(self, question: int, reply: Callable[[PeerMessage], object], _: None) -> None:
         reply(SnapshotReply(question, Status.OK, self._pause.is_drained))
 
-    def _reckon(self) -> None:
+    def _update_rest(self) -> None:
         """Update the rest that this member owes for its pauses. Call this before a pause begins or ends."""
         now_ms = self._ports.clock.monotonic_ms()
         rate = SNAPSHOT_REST_FACTOR if any(share.paused for share in self._shares.values()) else -1
-        self._rest_owed_ms = max(0.0, self._rest_owed_ms + rate * (now_ms - self._reckoned_ms))
-        self._reckoned_ms = now_ms
+        self._rest_owed_ms = max(0.0, self._rest_owed_ms + rate * (now_ms - self._rest_updated_ms))
+        self._rest_updated_ms = now_ms
 
     def _begin(self, number: int, stored: bytes) -> None:
         ports = self._ports
@@ -185,7 +185,7 @@ class SnapshotPins:
 
     def _resume(self, share: _Share) -> None:
         if share.paused:
-            self._reckon()
+            self._update_rest()
             share.paused = False
             self._pause.end_for(share.number)
 

@@ -28,7 +28,7 @@ from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet, id_of, page_key, rows_in
 from quorate.node.store import got
 from quorate.node.transactions.intent_types import Intent
-from quorate.node.transactions.intents import if_committed, is_marked
+from quorate.node.transactions.intents import has_commit_record, if_committed
 from quorate.node.transactions.messages import SnapshotRead, SnapshotReply, SnapshotRows
 from quorate.node.transactions.snapshot_pins import SnapshotPins
 from quorate.node.transactions.snapshots import SNAPSHOT_ROWS_MAX, Entry, Place
@@ -153,7 +153,7 @@ class SnapshotReader:
             primary = _latest(bodies, lambda left, right: left)
             if len(self._verdicts) >= _VERDICTS_MAX:
                 self._verdicts.clear()
-            verdict = self._verdicts[intent.transaction] = is_marked(pending_of(primary), intent.transaction)
+            verdict = self._verdicts[intent.transaction] = has_commit_record(pending_of(primary), intent.transaction)
         return verdict
 
     async def _copies_of(self, stored: bytes, name: bytes) -> tuple[bytes, list[bytes]]:
@@ -187,7 +187,9 @@ class SnapshotReader:
 
     def _keep_disputed(self, copies: Copies) -> None:
         for key, bodies in copies.items():
-            if key in self._disputed or not any((pending := pending_in(one)) and pending.marks for one in bodies):
+            if key in self._disputed or not any(
+                (pending := pending_in(one)) and pending.commit_records for one in bodies
+            ):
                 continue
             if bodies.count(bodies[0]) < len(self._voters(*split_storage_key(key)[:2])):
                 self._disputed[key] = bodies

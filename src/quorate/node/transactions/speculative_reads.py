@@ -17,7 +17,7 @@ from quorate.node.store import got
 from quorate.node.transactions.intent_types import KeyName
 
 
-def guess(node: NodeContext, name: KeyName) -> GetResult | None:
+def read_speculatively(node: NodeContext, name: KeyName) -> GetResult | None:
     """Read the local copy of `name`, whose bucket includes its epoch. None if it is large, unusable or probably
     stale."""
     view, registers = node.view, node.storage.registers

@@ -48,7 +48,7 @@ def trace_left_by(pending: Pending, key: bytes) -> int:
 
     An intent names only the primary. If that is in the same bucket, its commit record shows the other buckets.
     """
-    others = [name[0] for mark in pending.marks for name in mark.keys]
+    others = [name[0] for commit_record in pending.commit_records for name in commit_record.keys]
     if pending.intent is not None and pending.intent.write:
         others.append(pending.intent.primary[0])
     if not others:

@@ -111,14 +111,14 @@ def only_one_side_decides(patches: Patches) -> None:
 
 @mutant("A round goes on, and its votes count, after the ring has changed.", CHECKS, CHANGING, WHY, RARE)
 def rounds_outlive_their_ring(patches: Patches) -> None:
-    def goes_on(self: Any) -> bool:
+    def continues_round(self: Any) -> bool:
         ballot = self._held.ballot
         return bool(ballot.proposer == self._proposer() and ballot >= self._outbid)
 
     def held_for(self: Any, member: int, message: Any, age_ms: float) -> Any:
         return self._registers.held(message.key)
 
-    patches.replace(RegisterOperation, "_goes_on", goes_on)
+    patches.replace(RegisterOperation, "_continues_round", continues_round)
     patches.replace(acceptor.Acceptor, "_held_for", held_for)
     patches.replace(acceptor, "_check_ballot", lambda member, ballot, ring_version: None)
 

@@ -103,8 +103,10 @@ def reads_of_several_keys_are_not_validated(patches: Patches) -> None:
 @mutant("A commit removes the marks of earlier transactions, whose intents may remain.", CHECKS, STRUCK, WHY)
 def a_commit_replaces_earlier_marks(patches: Patches) -> None:
     def commit(value: RegisterValue, request: PutRequest, step: Any) -> Any:
-        marks = value.pending.marks if value.pending is not None else ()
-        return genuine(value, request, replace(step, finished=tuple(mark.transaction for mark in marks)))
+        commit_records = value.pending.commit_records if value.pending is not None else ()
+        return genuine(
+            value, request, replace(step, finished=tuple(commit_record.transaction for commit_record in commit_records))
+        )
 
     genuine = patches.replace(intents, "_commit", commit)
 

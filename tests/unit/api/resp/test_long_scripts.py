@@ -128,7 +128,7 @@ def test_many_undeclared_keys_take_few_runs(nodes: int) -> None:
 @pytest.mark.parametrize("astray", ["redis.call('GET', 'plain:k')", "for n = 1, 1e9 do redis.call('GET', n) end"])
 def test_a_wrong_guess_does_not_fail_a_script(astray: str) -> None:
     clients = Clients()
-    clients.cluster.nodes[1].transactions().guess = lambda key: None  # So missing keys count as absent.
+    clients.cluster.nodes[1].transactions().read_speculatively = lambda key: None  # So missing keys count as absent.
     client = clients.client()
     answer(client, "KV.BUCKET", "plain", "conflicts=lww")
     client.call("SET", "b", 1)
@@ -223,9 +223,11 @@ def test_a_long_script_cannot_fill_the_memory_with_short_commands(monkeypatch: p
 
 
 def test_guesses_take_no_more_memory_than_reads(monkeypatch: pytest.MonkeyPatch) -> None:
-    client, guessed, guess = Clients().client(), [], lookahead.Lookahead._guess
+    client, guessed, read_speculatively = Clients().client(), [], lookahead.Lookahead._read_speculatively
     client.together(*[("SET", f"k{number}", "x" * 1_000) for number in range(100)])
     monkeypatch.setattr(limits, "COMMAND_BYTES_MAX", 10_000)
-    monkeypatch.setattr(lookahead.Lookahead, "_guess", lambda *given: guessed.append(1) or guess(*given))
+    monkeypatch.setattr(
+        lookahead.Lookahead, "_read_speculatively", lambda *given: guessed.append(1) or read_speculatively(*given)
+    )
     assert "use fewer" in answer(client, "EVAL", "for n = 0, 99 do redis.call('STRLEN', 'k' .. n) end", 0)
     assert 0 < len(guessed) < 50

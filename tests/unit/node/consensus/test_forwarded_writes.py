@@ -11,7 +11,7 @@ from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.consensus.completions import RECEIPTS_BYTES_MAX
+from quorate.node.consensus.completions import REPLIES_BYTES_MAX
 from quorate.node.consensus.registers import decode_register
 from quorate.node.crdt.changes import ADD, ADDED, ASSIGN, EXCHANGE, IF_ABSENT, Change
 from quorate.node.crdt.elements import COUNTER, SET
@@ -184,12 +184,12 @@ def test_a_key_keeps_one_receipt_for_each_sender_also_after_its_restart() -> Non
     assert scene.value() == [b"40"]
     body = scene.cluster.bodies(b"k")[scene.proposer - 1]
     assert body is not None
-    assert [len(sender.receipts) for sender in decode_register(body).senders] == [1]
+    assert [len(sender.results) for sender in decode_register(body).senders] == [1]
 
 
 def test_a_reply_that_is_too_large_to_store_is_unknown() -> None:
     scene = Scene()
-    scene.cluster.put(scene.proposer, b"k", bytes(RECEIPTS_BYTES_MAX))
+    scene.cluster.put(scene.proposer, b"k", bytes(REPLIES_BYTES_MAX))
     scene.send(PutRequest(b"b", b"k", changes=(Change(EXCHANGE, b"", b"new"),)))
     scene.fail("kill", 2)
     assert [reply.kind for reply in scene.replies] == ["unknown"]

@@ -47,10 +47,10 @@ def test_a_series_on_the_same_keys_syncs_two_writes_of_each_transaction_and_keep
         cluster.world.run(100)
     synced = Counter(message.synced for *_, message in cluster.sent if isinstance(message, RegisterAccept))
     assert synced == {True: 5 * 2 * 2, False: 5 * 2}
-    assert [len(pending.marks) for pending in cluster.pending()] == [1, 1, 1]
+    assert [len(pending.commit_records) for pending in cluster.pending()] == [1, 1, 1]
 
 
-@pytest.mark.parametrize("command", ["LLEN", "LPOP"])
+@pytest.commit_record.parametrize("command", ["LLEN", "LPOP"])
 def test_only_a_commit_that_pops_leaves_a_receipt(command: str) -> None:
     cluster = TransactionCluster()
     client = cluster.client(1)
@@ -59,13 +59,13 @@ def test_only_a_commit_that_pops_leaves_a_receipt(command: str) -> None:
     client.multi([*TRANSFER, (command, "b:jobs")])
     cluster.world.run(100)
     records = [decode_register(message.body) for *_, message in cluster.sent if isinstance(message, RegisterAccept)]
-    committed = [record for record in records if record.pending is not None and record.pending.marks]
-    receipts = [one for record in committed for sender in senders_of(record) for one in sender.receipts if one.attempt]
-    assert committed and bool(receipts) == (command == "LPOP")
+    committed = [record for record in records if record.pending is not None and record.pending.commit_records]
+    results = [one for record in committed for sender in senders_of(record) for one in sender.results if one.attempt]
+    assert committed and bool(results) == (command == "LPOP")
 
 
-@pytest.mark.sample(2)
-@pytest.mark.parametrize(
+@pytest.commit_record.sample(2)
+@pytest.commit_record.parametrize(
     ("commands", "replies"),
     [
         (TRANSFER, [7, 23]),
@@ -75,7 +75,7 @@ def test_only_a_commit_that_pops_leaves_a_receipt(command: str) -> None:
         ([("EVAL", "return redis.call('GET', redis.call('GET', KEYS[1]))", 1, "b:pointer")], [b"20"]),
     ],
 )
-@pytest.mark.parametrize("watches", [False, True])
+@pytest.commit_record.parametrize("watches", [False, True])
 def test_outdated_copies_do_not_show(commands: list[Any], replies: list[Any], watches: bool) -> None:
     cluster = TransactionCluster()
     keys = {"b:x": 10, "c:y": 20, "b:pointer": "c:y"}
@@ -90,13 +90,15 @@ def test_outdated_copies_do_not_show(commands: list[Any], replies: list[Any], wa
     writer.call("DEL", "b:gone")
     cluster.heal(introduced=True)
     client = cluster.client(1)
-    assert cluster.nodes[1].transactions().guess((b"b", b"x")).siblings[0].value == b"old"
+    assert cluster.nodes[1].transactions().read_speculatively((b"b", b"x")).siblings[0].value == b"old"
     if watches:
         client.call("WATCH", "b:x")
     assert client.multi(commands) == replies
 
 
-@pytest.mark.parametrize(("expected", "is_written"), [({7: 1}, False), ({7: 129}, True), ({7: 65, 8: 1}, True)])
+@pytest.commit_record.parametrize(
+    ("expected", "is_written"), [({7: 1}, False), ({7: 129}, True), ({7: 65, 8: 1}, True)]
+)
 def test_a_verdict_rules_out_a_version_that_could_still_be_decided(expected: dict[int, int], is_written: bool) -> None:
     def value_of(base: Any, actor: int) -> RegisterValue:
         return RegisterValue(lambda record: (actor, context_of(record).time + 1), FakeClock(), b"\0\0\1bx", base, 0)

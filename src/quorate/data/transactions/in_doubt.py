@@ -23,7 +23,7 @@ _ASK_AFTER_MS: Final = 100
 _ASK_AFTER_MS_MAX: Final = 1_000
 
 
-class Doubt:
+class InDoubtCommit:
     """A labelled commit with an unknown outcome. Its completion record stays until `close` is called."""
 
     def __init__(
@@ -44,7 +44,11 @@ class Doubt:
             self._request = transactions.inquiry(self._request)
             result = await session.outcome(session.put(self._request))
             if isinstance(result, PutResult):
-                return result if result.done or self._age_ms() < transactions.receipts_last_ms() else self.failure
+                return (
+                    result
+                    if result.done or self._age_ms() < transactions.completion_records_last_ms()
+                    else self.failure
+                )
             if result.kind in ("caller", "wrong type") or completions.is_final(result):
                 return self.failure
         return None
