@@ -1,7 +1,7 @@
-"""Helpers for client connections that use TLS.
+"""Time limits and socket handling that the Redis and HTTP servers share.
 
-The handshake accepts clients without a certificate, so that they get an explanatory error and health checks work. It
-rejects a certificate from the wrong CA.
+The TLS handshake accepts clients without a certificate, so that they get an explanatory error and health checks work.
+It rejects a certificate from the wrong CA.
 
 TLS buffers up to half a megabyte for each connection. To deny that memory to unauthenticated clients, a socket's
 receive buffer stays small until `take_in_more` is called.
@@ -20,6 +20,9 @@ from quorate import _platform
 from quorate._platform import set_socket_option
 from quorate.base import limits
 from quorate.base.limits import TLS_RECEIVE_BYTES
+
+_KEEPALIVE_S: Final = 60
+_KEEPALIVE_PROBES: Final = 3
 
 
 def lacks_certificate(transport: asyncio.BaseTransport) -> bool:
@@ -42,23 +45,14 @@ def take_in_more(transport: asyncio.BaseTransport | None) -> None:
         set_socket_option(transport.get_extra_info("socket"), socket.SOL_SOCKET, socket.SO_RCVBUF, TLS_RECEIVE_BYTES)
 
 
-# Time limits for Redis and HTTP clients.
-
-
 class Timeouts(msgspec.Struct, frozen=True):
-    """The limits, in milliseconds."""
+    """The time limits for Redis and HTTP clients, in milliseconds."""
 
     authentication_ms: float = limits.AUTHENTICATION_TIMEOUT_MS
     request_ms: float = limits.COMMAND_TIMEOUT_MS
     """How long a client may stall while it sends a request or reads a reply."""
     idle_ms: float = limits.CLIENT_IDLE_TIMEOUT_MS
     sweep_ms: float = limits.CLIENT_SWEEP_INTERVAL_MS
-
-
-# Ask the operating system whether a silent client is still connected.
-
-_KEEPALIVE_S: Final = 60
-_KEEPALIVE_PROBES: Final = 3
 
 
 def keep_alive(transport: asyncio.Transport | None) -> None:

@@ -27,6 +27,7 @@ Drop = Callable[[list[bytes]], Awaitable[bool]]
 DROPPED_KEYS_MIN: Final = 1_000
 """A flush deletes a bucket as a whole when it has found this many keys in it."""
 _COUNTED_BUCKETS_MAX: Final = 10_000
+_JOINED_PAGES_MAX: Final = 20
 _DELETE_ATTEMPTS_MAX: Final = 100
 _DELETE_RETRY_MS: Final = 50
 _NAME_BYTES: Final = 8
@@ -89,25 +90,32 @@ class _Pages:
 
 
 async def scan(
-    session: Session, pattern: KeyPattern, cursor: str, count: int, type_name: str
+    session: Session, pattern: KeyPattern, cursor: str, count: int, type_name: str, found_min: int = 0
 ) -> tuple[list[bytes], str]:
-    """Return one page of names, optionally of a single type, and the cursor of the next page."""
-    found, cursor = await _page(session, pattern, cursor, min(count, LIST_PAGE_KEYS_MAX))
+    """Return one page of names, optionally of a single type, and the cursor of the next page.
+
+    About `count` keys are examined. If fewer than `found_min` match, a bounded number of further pages is added.
+    """
+    found, cursor = await _page(session, pattern, cursor, min(max(count, found_min), LIST_PAGE_KEYS_MAX))
+    for _ in range(_JOINED_PAGES_MAX):
+        if len(found) >= found_min or not cursor:
+            break
+        await session.pause()
+        more, cursor = await _page(session, pattern, cursor, LIST_PAGE_KEYS_MAX)
+        found += more
     if type_name:
         types = await for_each(session, found, lambda name: generic.type_of(session, split_name(name)))
         found = [name for name, held in zip(found, types, strict=True) if held == type_name]
     return found, cursor
 
 
-async def names(session: Session, pattern: KeyPattern, count_max: int | None = None) -> list[bytes]:
+async def names(session: Session, pattern: KeyPattern) -> list[bytes]:
     found: list[bytes] = []
     total_bytes = 0
     async for page in _Pages(session, pattern):
         found += page
         size = sum(map(len, page)) + _NAME_BYTES * len(page)
         total_bytes += size
-        if count_max is not None and len(found) > count_max:
-            raise CallerError(f"KEYS finds more than {count_max} keys; use a narrower pattern")
         if total_bytes > COMMAND_BYTES_MAX:
             raise CallerError(f"the names have more than {COMMAND_BYTES_MAX} bytes; use SCAN, or a narrower pattern")
         session.hold(size)

@@ -68,7 +68,8 @@ def test_whichever_request_fails_the_reply_is_true(
     assert healthy > 0 and contents(client) != before
 
 
-def test_a_script_that_exceeds_its_limits_changes_nothing() -> None:
+def test_a_script_that_exceeds_its_limits_changes_nothing(monkeypatch) -> None:
+    monkeypatch.setattr("quorate.api.resp.scripting.sandbox.LONG_SCRIPT_MS_MAX", 20)
     client = Clients().client()
     assert "too long" in client.call("EVAL", "redis.call('SET', KEYS[1], 1) while true do end", 1, "a")
     assert client.call("EXISTS", "a") == 0

@@ -24,6 +24,11 @@ from quorate.node.requests import PutRequest
 class Call(Session):
     """The session of one command. Creating it reserves the command's place among the replies."""
 
+    scanned_min = 0
+    """How many keys a page of SCAN should have, whatever its COUNT says."""
+    selected: int | None = None
+    """The database that a script has selected, if this command runs for one outside its transaction."""
+
     def __init__(self, connection: RespConnection) -> None:
         super().__init__(connection.server.database, connection.account)
         self.store = connection.store
@@ -102,6 +107,19 @@ def on_keys(
     )
     command.run = run
     return command
+
+
+def without_keys(
+    name: str,
+    run: DataCommand,
+    arguments_min: int,
+    arguments_max: int,
+    summary: str,
+    flags: tuple[str, ...],
+    group: str,
+) -> Command:
+    """Define a command that names no key and only reads. Scripts can call it."""
+    return on_keys(name, run, arguments_min, arguments_max, summary, flags, group, (0, 0, 0))
 
 
 def on_key(

@@ -150,6 +150,8 @@ class Command:
         """Return the arguments that are names of keys."""
         if self.find_keys is not None:
             return self.find_keys(arguments)
+        if not self.first_key:
+            return []
         at = self.count_at
         if at:
             count = arguments[at]

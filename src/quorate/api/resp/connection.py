@@ -208,8 +208,6 @@ class RespConnection(Client):
 
     def key_names(self, command: Command, arguments: list[bytes]) -> list[bytes]:
         """Return the canonical name of each key of a command. Rights, ordering and transactions are based on these."""
-        if not command.first_key:
-            return []
         given = command.keys(arguments)
         names = [self.present_name(name) for name in given]
         database = None if command.target_database is None else command.target_database(arguments)
@@ -217,10 +215,10 @@ class RespConnection(Client):
             names[-1] = databases.PREFIXES[database] + given[-1]
         return names
 
-    def shown(self, names: list[bytes]) -> list[bytes]:
-        """Convert canonical names to the names that this client uses."""
-        if self.database:
-            return [name.removeprefix(databases.PREFIXES[self.database]) for name in names]
+    def shown(self, names: list[bytes], database: int) -> list[bytes]:
+        """Convert canonical names to the names that this client uses in `database`."""
+        if database:
+            return [name.removeprefix(databases.PREFIXES[database]) for name in names]
         return [first_release.former_name(name) for name in names] if self._former_names else names
 
     def time_left(self, limit: TimeLimit) -> int:
@@ -620,11 +618,12 @@ class RespConnection(Client):
             if kind == SETS and (len(arguments) > 3 or len(arguments[2]) > self.server.value_bytes_max):
                 kind = CHANGES
             return Ticket(kind, [self.present_name(arguments[1])], frozenset(arguments[command.members]))
-        if command.lists:
-            ticket = Ticket(kind, self.key_order.names())
-            ticket.runs_alone = True
-            return ticket
-        return Ticket(kind, list(dict.fromkeys(self.key_names(command, arguments))))
+        names = [] if command.lists else self.key_names(command, arguments)
+        if names:
+            return Ticket(kind, list(dict.fromkeys(names)))
+        ticket = Ticket(kind, self.key_order.names())  # A script that declares no key may use any.
+        ticket.runs_alone = True
+        return ticket
 
     def _started(self, ticket: Ticket, pending: PendingReply) -> None:
         if pending.body is None:

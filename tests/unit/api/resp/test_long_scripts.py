@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from itertools import count
 from typing import Any
 
@@ -13,6 +14,7 @@ from quorate.api.resp.scripting.scripts import Scripts
 from quorate.base import limits
 from quorate.data.transactions import lookahead
 from tests.unit.isolated_sessions import Client, Clients
+from tests.unit.user_examples import PASSWORD, user
 
 PROMOTE = """
 local jobs = redis.call('ZRANGE', KEYS[1], 0, 999)
@@ -145,7 +147,7 @@ def test_other_scripts_run_during_a_long_one_and_see_nothing_of_it(monkeypatch: 
     run = Scripts.run
 
     def noting(self: Scripts, *arguments: Any) -> bytes:
-        seen.append(self._long_runs)
+        seen.append(len(self.long_runs))
         return run(self, *arguments)
 
     monkeypatch.setattr(Scripts, "run", noting)
@@ -189,11 +191,18 @@ def test_a_long_script_in_a_transaction_and_another_database() -> None:
         "while true do end",
         "while true do redis.call('PING') end",
         "while true do pcall(function() while true do redis.call('PING') end end) end",
-        "string.gsub('a', 'a', function() redis.call('PING') end)",
+        "string.gsub('a', 'a', function() while true do redis.call('PING') end end)",
         "local large = ('x'):rep(2^20) for _ = 1, 200 do redis.call('SET', KEYS[1], large) end",
         "local large = ('x'):rep(2^20) for _ = 1, 200 do pcall(redis.call, 'ECHO', large) redis.call('PING') end",
     ],
-    ids=["endless", "endless commands", "endless in pcall", "cannot pause", "too much data", "too much data in pcall"],
+    ids=[
+        "endless",
+        "endless commands",
+        "endless in pcall",
+        "endless in a callback",
+        "too much data",
+        "too much data in pcall",
+    ],
 )
 def test_a_long_script_that_is_stopped_changes_nothing(rest: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sandbox, "LONG_SCRIPT_MS_MAX", 1_000)
@@ -231,3 +240,45 @@ def test_guesses_take_no_more_memory_than_reads(monkeypatch: pytest.MonkeyPatch)
     )
     assert "use fewer" in answer(client, "EVAL", "for n = 0, 99 do redis.call('STRLEN', 'k' .. n) end", 0)
     assert 0 < len(guessed) < 50
+
+
+@pytest.mark.parametrize(
+    "wrapped",
+    [
+        "work()",
+        "pcall(work)",
+        "string.gsub('a', 'a', work)",
+        "table.sort({1, 2}, work)",
+        "local _ = setmetatable({}, {__index = work}).x",
+    ],
+)
+def test_a_script_pauses_wherever_it_computes(wrapped: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    pauses, pause = [], ScriptCalls.pause
+    monkeypatch.setattr(ScriptCalls, "pause", lambda self: pauses.append(1) or pause(self))
+    work = "local function work() for _ = 1, 50000 do end redis.call('SET', KEYS[1], 'done') end "
+    assert answer(Clients().client(), "EVAL", f"{work}{wrapped} return redis.call('GET', KEYS[1])", 1, "k") == b"done"
+    assert len(pauses) > 5
+
+
+def test_many_arguments_are_loaded_in_steps() -> None:
+    assert answer(Clients().client(), "EVAL", "return {#ARGV, ARGV[5000]}", 0, *range(5_000)) == [5_000, b"4999"]
+
+
+def test_only_its_user_or_an_admin_can_kill_a_script(monkeypatch: pytest.MonkeyPatch) -> None:
+    pause = ScriptCalls.pause
+    monkeypatch.setattr(ScriptCalls, "pause", lambda self: pause(self, 20))
+    clients = Clients()
+    clients.servers[1].logins.renew({"ann": user(write=("carts",)), "bob": user(write=("carts",))})
+    runner, ann, bob = clients.client(), clients.client(), clients.client()
+    for client, name in ((runner, "ann"), (ann, "ann"), (bob, "bob")):
+        client.call("AUTH", name, PASSWORD)
+    for killer in (ann, clients.client()):
+        runner.send(("EVAL", "redis.call('SET', KEYS[1], 1) while true do end", 1, "carts:k"))
+        assert runner.replies() == []
+        assert bob.call("SCRIPT", "KILL").startswith("NOTBUSY")
+        assert killer.call("SCRIPT", "KILL") == b"OK"
+        assert "SCRIPT KILL" in runner.replies()[0]
+        assert ann.call("GET", "carts:k") is None
+    for thread in [thread for thread in threading.enumerate() if thread.name == "script"]:
+        thread.join(10)
+        assert not thread.is_alive()

@@ -90,7 +90,7 @@ def test_compiling_and_loading_arguments_have_a_time_limit(monkeypatch):
     client, looks = Clients().client(), count()
     digest = client.call("SCRIPT", "LOAD", "return 1")
     monkeypatch.setattr(sandbox, "thread_time", lambda: next(looks) * 0.1)
-    assert "ms to load" in client.call("EVALSHA", digest, 0, *range(1_000))
+    assert "too long" in client.call("EVALSHA", digest, 0, *range(1_000))
     assert "ms to compile" in client.call("SCRIPT", "LOAD", "return 1" + " " * 100 * KIB)
 
 
@@ -108,6 +108,30 @@ def test_other_requests_run_between_the_slow_scripts_of_a_pipeline(monkeypatch):
     monkeypatch.setattr(database.clock, "monotonic_ms", lambda: monotonic_ms() + 10 * events.count("script"))
     assert clients.client().together(*[("EVAL", "return 1", 0)] * 10) == [1] * 10
     assert events.index("other") <= 3
+
+
+@pytest.mark.parametrize("command", [("SCRIPT", "LOAD", "return {}"), ("EVAL", "return {}", "0")], ids=["load", "eval"])
+def test_other_requests_run_between_the_slow_compilations_of_a_pipeline(command, monkeypatch):
+    clients, events, compile_script = Clients(), [], sandbox.LuaSandbox.compile
+    database = clients.servers[1].database
+    monotonic_ms = database.clock.monotonic_ms
+
+    def slowly(*given):
+        events.append("compile")
+        database.scheduler.call_soon(lambda: events.append("other"))
+        return compile_script(*given)
+
+    monkeypatch.setattr(sandbox.LuaSandbox, "compile", slowly)
+    monkeypatch.setattr(database.clock, "monotonic_ms", lambda: monotonic_ms() + 10 * events.count("compile"))
+    loads = [tuple(word.format(number) for word in command) for number in range(10)]
+    *_, last = clients.client().together(*loads, ("EVALSHA", hashlib.sha1(b"return 9").hexdigest(), 0))
+    assert last == 9 and events.index("other") <= 3
+
+
+def test_a_script_that_does_not_compile_is_not_kept():
+    client = Clients().client()
+    assert "Error compiling" in client.call("SCRIPT", "LOAD", "if then")
+    assert client.call("SCRIPT", "EXISTS", hashlib.sha1(b"if then").hexdigest()) == [0]
 
 
 def test_a_state_is_freed_without_a_collection():

@@ -20,6 +20,11 @@ COUNT = "local n = redis.call('GET', KEYS[1]) or 0 redis.call('SET', KEYS[1], n 
 """Would lose increments if it were not atomic."""
 
 
+@pytest.fixture
+def short_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.api.resp.scripting.sandbox.LONG_SCRIPT_MS_MAX", 20)
+
+
 def sha1(body: str) -> str:
     return hashlib.sha1(body.encode()).hexdigest()
 
@@ -97,6 +102,33 @@ def test_keys_in_a_script() -> None:
     assert client.call("EVAL", "return redis.call('GET', ARGV[1])", 0, "x" * 9_999).startswith("ERR a key has")
 
 
+SWEEP = """local cursor, removed = '0', 0
+repeat
+  local page = redis.call('SCAN', cursor, 'MATCH', ARGV[1])
+  cursor = page[1]
+  for _, name in ipairs(page[2]) do removed = removed + redis.call('DEL', name) end
+until cursor == '0'
+return removed"""
+
+
+def test_a_script_deletes_what_it_scans_over_several_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.api.resp.scripting.calls._SCANNED_MIN", 2)
+    client = Clients().client()
+    client.call("MSET", *[part for number in range(25) for part in (f"pages:{number}", 1)], "other:c", 1)
+    assert client.call("EVAL", SWEEP, 0, "pages:*") == 25
+    assert client.call("KEYS", "*") == [b"other:c"]
+
+
+def test_reads_without_keys_follow_the_database_of_the_script() -> None:
+    client = Clients().client()
+    client.together(("SET", "zero", 1), ("SELECT", 1), ("SET", "one", 1), ("SELECT", 0))
+    reads = "{redis.call('DBSIZE'), redis.call('RANDOMKEY'), redis.call('KEYS', '*'), redis.call('SCAN', 0)[2]}"
+    both = client.call("EVAL", f"local first = {reads} redis.call('SELECT', 1) return {{first, {reads}}}", 0)
+    assert both == [[1, name, [name], [name]] for name in (b"zero", b"one")]
+    others = "return {redis.call('INFO', 'server'):match('redis_version'), redis.call('PUBSUB', 'NUMPAT')}"
+    assert client.call("EVAL_RO", others, 0) == [b"redis_version", 0]
+
+
 def test_all_names_that_a_script_lists_have_a_limit_together(monkeypatch: pytest.MonkeyPatch) -> None:
     client = Clients(3).client()
     client.call("MSET", "a1", 1, "b1", 1)
@@ -152,6 +184,7 @@ def test_scripts_in_transactions_take_part_in_them() -> None:
         "table.sort(ARGV, function() while true do end end)",
     ],
 )
+@pytest.mark.usefixtures("short_limit")
 def test_a_script_that_would_run_for_ever_is_ended_and_the_next_one_runs(endless: str) -> None:
     client = Clients().client()
     error = client.call("EVAL", endless, 0, 1, 2, 3)
@@ -191,33 +224,55 @@ def test_large_data_ends_the_script_and_not_the_node(body: str, sizes: list[int]
         ("string.rep = 1", "Attempt to modify a readonly table"),
         ("rawset(redis, 'call', 1)", "Attempt to modify a readonly table"),
         ("getmetatable('').__index.rep = 1", "attempt to index"),
-        ("return string.find(('a'):rep(30), ('a*'):rep(30) .. 'b')", "this pattern could take too long"),
-        ("return string.find(('a'):rep(1e6), 'a*b')", "this pattern could take too long"),
-        ("return string.find(('a'):rep(1e6), ('a'):rep(5e5) .. 'b', 1, true)", "this search could take too long"),
-        ("return string.gsub(('a'):rep(1e6), ('a'):rep(900) .. 'b', '')", "this search could take too long"),
-        ("return string.find(('('):rep(1e6), '%b()')", "this pattern could take too long"),
         ("return string.rep('', 2e9):match('x')", ""),
         ("table.insert({}, -2e9, 1)", "position out of bounds"),
-        ("return string.gsub(('a'):rep(1e5), '()', ('%1'):rep(1e5))", "this replacement could take too long"),
-        ("return string.find(('a'):rep(1e5), '[' .. ('x'):rep(2e5) .. ']')", "this search could take too long"),
         pytest.param("return " + "ARGV or " * 50_000 + "1", "a script has at most", id="long chain"),
         ("_G.x = 1", "Attempt to modify a readonly table"),
         ("rawset(_G, 'x', 1)", "Attempt to modify a readonly table"),
-        ("return string.rep('x', 1e9)", "at most 1 MiB"),
         ("\x1bLua", "a script is text, not compiled Lua"),
         ("return", ""),
         ("return redis.call('EVAL', 'return 1', 0)", "not allowed from script"),
-        ("return redis.call('SCAN', 0)", "not allowed from script"),
+        ("return redis.call('FLUSHDB')", "not allowed from script"),
         ("return redis.call('SUBSCRIBE', 'c')", "not allowed from script"),
         ("return redis.call('NONSENSE')", "Unknown Redis command called from script"),
         ("if then", "Error compiling script"),
     ],
 )
-def test_the_sandbox(body: str, error: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    # On a slow machine, building the long strings would reach the time limit first.
-    monkeypatch.setattr("quorate.api.resp.scripting.sandbox.SCRIPT_TIME_MS_MAX", 1_000)
+def test_the_sandbox(body: str, error: str) -> None:
     answer = evaluate(body)
     assert answer is None if not error else error in answer
+
+
+@pytest.mark.sample(2)
+@pytest.mark.usefixtures("short_limit")
+@pytest.mark.parametrize(
+    "body",
+    [
+        "return string.find(('a'):rep(30), ('a*'):rep(30) .. 'b')",
+        "return string.find(('a'):rep(1e6), 'a*b')",
+        "return string.find(('a'):rep(1e6), ('a'):rep(5e5) .. 'b', 1, true)",
+        "return string.gsub(('a'):rep(1e6), ('a'):rep(900) .. 'b', '')",
+        "return string.find(('('):rep(1e6), '%b()')",
+        "return string.gsub(('a'):rep(1e5), '()', ('%1'):rep(1e5))",
+        "return string.rep('x', 1e9)",
+    ],
+)
+def test_a_library_call_that_would_take_long_is_interrupted(body: str) -> None:
+    error = evaluate(body)
+    assert "the script has run for too long" in error or "not enough memory" in error
+
+
+@pytest.mark.parametrize(
+    ("body", "wanted"),
+    [
+        ("return #(' ' .. ('w'):rep(4000) .. '  '):match('^%s*(.-)%s*$')", 4_000),
+        ("return select(2, (('w'):rep(4000) .. ':end'):match('^(.*):(.*)$'))", b"end"),
+        ("return string.find(('a'):rep(1e5), '[' .. ('x'):rep(1e4) .. ']')", None),
+        ("local long = ('abc'):rep(1e6 + 1) return {#long, long:sub(-4)}", [3_000_003, b"cabc"]),
+    ],
+)
+def test_a_library_call_on_a_long_string_finishes(body: str, wanted: object) -> None:
+    assert evaluate(body) == wanted
 
 
 def test_usual_patterns_work_on_long_strings() -> None:
@@ -266,6 +321,7 @@ def test_a_script_publishes_once_however_often_it_runs() -> None:
     assert clients.client(2).call("EVAL", "return redis.call('PUBLISH', 'news', 1)", 0) == 1
 
 
+@pytest.mark.usefixtures("short_limit")
 def test_a_script_that_does_not_commit_publishes_nothing() -> None:
     clients = Clients(3)
     subscriber, client = clients.client(), clients.client()

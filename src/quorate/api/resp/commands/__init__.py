@@ -1,4 +1,8 @@
-"""The commands: one concept a file, and here the tables that a connection looks them up in."""
+"""The handlers of all commands, and the tables in which a connection looks them up.
+
+Each module parses the arguments of one family of commands, calls `quorate.data`, encodes the reply, and lists its
+commands in `COMMANDS`. Errors begin with Redis's wording, which client libraries match. Read `hashes` first.
+"""
 
 from __future__ import annotations
 

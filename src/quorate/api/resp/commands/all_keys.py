@@ -16,7 +16,7 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.api.arguments import integer
 from quorate.api.resp import replies
-from quorate.api.resp.call import Call, handler_of
+from quorate.api.resp.call import Call, handler_of, without_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.options import SCAN_OPTIONS, parse_options
 from quorate.api.resp.scan_cursors import CURSOR_MAX
@@ -37,8 +37,16 @@ _OWN_SLOTS: Final = b"@slots"
 """A client whose name has this suffix gets only the keys in this node's slots from SCAN."""
 
 
+def _database(call: Call) -> int:
+    return call.connection.database if call.selected is None else call.selected
+
+
 def _pattern(call: Call, text: bytes = b"*") -> KeyPattern:
-    return KeyPattern(text, call.connection.database)
+    return KeyPattern(text, _database(call))
+
+
+def _shown(call: Call, names: list[bytes]) -> list[bytes]:
+    return call.connection.shown(names, _database(call))
 
 
 def _own_slots(call: Call) -> bytes:
@@ -58,16 +66,16 @@ async def scan(call: Call, arguments: list[bytes]) -> bytes:
     type_name = options.get(b"TYPE", b"").decode("latin-1").lower()
     owned = _own_slots(call) if connection.name.endswith(_OWN_SLOTS) else b""
     # The cursor becomes invalid if the slots change, because continuing would miss keys.
-    cursors, subject = connection.server.scan_cursors, b"*%d %d" % (connection.database, xxh3_64_intdigest(owned))
+    cursors, subject = connection.server.scan_cursors, b"*%d %d" % (_database(call), xxh3_64_intdigest(owned))
     cursor = await cursors.text_of(call, subject, begin)
-    names, cursor = await listing.scan(call, pattern, cursor, options.get(b"COUNT", 10), type_name)
-    names = [name for name in connection.shown(names) if not owned or owned[slot_of_name(name)]]
+    names, cursor = await listing.scan(call, pattern, cursor, options.get(b"COUNT", 10), type_name, call.scanned_min)
+    names = [name for name in _shown(call, names) if not owned or owned[slot_of_name(name)]]
     number = cursors.number_of(call, subject, cursor, begin)
     return replies.array([replies.bulk(b"%d" % number), replies.bulks(names)])
 
 
 async def keys(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.bulks(call.connection.shown(await listing.names(call, _pattern(call, arguments[1]))))
+    return replies.bulks(_shown(call, await listing.names(call, _pattern(call, arguments[1]))))
 
 
 async def dbsize(call: Call, arguments: list[bytes]) -> bytes:
@@ -92,7 +100,7 @@ async def _drop(call: Call, buckets: list[bytes]) -> bool:
 
 async def randomkey(call: Call, arguments: list[bytes]) -> bytes:
     name = await listing.random_name(call, _pattern(call))
-    return replies.null(call.resp3) if name is None else replies.bulk(*call.connection.shown([name]))
+    return replies.null(call.resp3) if name is None else replies.bulk(*_shown(call, [name]))
 
 
 async def flush(call: Call, arguments: list[bytes]) -> bytes:
@@ -111,10 +119,10 @@ async def flush(call: Call, arguments: list[bytes]) -> bytes:
 
 
 COMMANDS = [
-    Command("scan", handler_of(scan), 2, ANY_NUMBER, "A page of keys", READ),
-    Command("keys", handler_of(keys), 2, 2, "All keys that match a pattern", READ),
-    Command("dbsize", handler_of(dbsize), 1, 1, "How many keys there are", READ, group="server"),
-    Command("randomkey", handler_of(randomkey), 1, 1, "Any key", READ),
+    without_keys("scan", scan, 2, ANY_NUMBER, "A page of keys", READ, "generic"),
+    without_keys("keys", keys, 2, 2, "All keys that match a pattern", READ, "generic"),
+    without_keys("dbsize", dbsize, 1, 1, "How many keys there are", READ, "server"),
+    without_keys("randomkey", randomkey, 1, 1, "Any key", READ, "generic"),
     Command("flushdb", handler_of(flush), 1, 2, "Delete the keys of a database", WRITE, group="server"),
     Command("flushall", handler_of(flush), 1, 2, "Delete all keys that the user may write", WRITE, group="server"),
 ]

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from quorate import __version__
 from quorate._platform import peak_memory_bytes, resident_bytes
 from quorate.api.resp import replies
-from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
+from quorate.api.resp.call import Call, without_keys
+from quorate.api.resp.command import ANY_NUMBER
 from quorate.api.resp.commands.connection import REDIS_VERSION
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
+from quorate.base import steps
 from quorate.base.databases import BUCKETS
 from quorate.node.reports.bucket_sizes import BucketSize
 from quorate.node.users.users import Account
@@ -115,25 +118,21 @@ _SECTIONS: Final[dict[str, Callable[[RespListener, Account], Fields]]] = {
 }
 
 
-def info(connection: RespConnection, arguments: list[bytes]) -> None:
+async def info(call: Call, arguments: list[bytes]) -> bytes:
     """INFO [section …]. As in Redis, the default is all sections but `commandstats`."""
     wanted = {argument.decode("latin-1").lower() for argument in arguments[1:]} or {"default"}
     named = {title for title in _SECTIONS if title.lower() in wanted or wanted & {"all", "everything"}}
     chosen = [title for title in _SECTIONS if title in named or ("default" in wanted and title != "Commandstats")]
-    server, account, pending = connection.server, connection.account, connection.pending_reply()
-
-    def answer() -> None:
-        sections = [_section(title, _SECTIONS[title](server, account)) for title in chosen]
-        pending.fill(replies.bulk("\r\n".join(sections).encode()))
-
+    server = call.connection.server
     if "Keyspace" in chosen:
-        server.key_counts.refresh(_PATIENCE_IF_ASKED_MS if "Keyspace" in named else _PATIENCE_MS, answer)
-    else:
-        answer()
+        patience_ms = _PATIENCE_IF_ASKED_MS if "Keyspace" in named else _PATIENCE_MS
+        await steps.Wait[None](lambda resume: server.key_counts.refresh(patience_ms, partial(resume, None)))
+    sections = [_section(title, _SECTIONS[title](server, call.account)) for title in chosen]
+    return replies.bulk("\r\n".join(sections).encode())
 
 
 def _section(title: str, fields: Fields) -> str:
     return f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
 
 
-COMMANDS = [Command("info", info, 1, ANY_NUMBER, "About this server", CONNECTION, group="server")]
+COMMANDS = [without_keys("info", info, 1, ANY_NUMBER, "About this server", ("loading", "stale"), "server")]

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorate.api.resp import replies
+from quorate.api.resp.call import Call, without_keys
 from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, Command, Handler
 from quorate.api.resp.commands.connection import ENDING, HTTP
 from quorate.api.resp.connection import RespConnection
@@ -75,10 +76,10 @@ def _ping(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.reply(replies.encode([b"pong", *(arguments[1:] or [b""])], resp3=False))
 
 
-def _pubsub(connection: RespConnection, arguments: list[bytes]) -> None:
+async def _pubsub(call: Call, arguments: list[bytes]) -> bytes:
     """PUBSUB CHANNELS | SHARDCHANNELS [pattern] | NUMSUB | SHARDNUMSUB [channel …] | NUMPAT. It covers only this
     node."""
-    by_kind = connection.server.subscriptions.subscribers
+    by_kind = call.connection.server.subscriptions.subscribers
     subcommand, rest = arguments[1].upper(), arguments[2:]
     kind = SHARDED if subcommand.startswith(b"SHARD") else CHANNEL
     answer: Any
@@ -86,9 +87,9 @@ def _pubsub(connection: RespConnection, arguments: list[bytes]) -> None:
         case b"CHANNELS" | b"SHARDCHANNELS" if len(rest) <= 1:
             glob = compile_glob(_short(rest[0]) if rest else b"*")
             found = [name for name in by_kind[kind] if matches(glob, name)]
-            answer = [name for name in found if readable(connection.account, kind, name)]
+            answer = [name for name in found if readable(call.account, kind, name)]
         case b"NUMSUB" | b"SHARDNUMSUB":
-            shown = [name for name in rest if readable(connection.account, kind, name)]
+            shown = [name for name in rest if readable(call.account, kind, name)]
             answer = [part for name in shown for part in (name, len(by_kind[kind].get(name, ())))]
         case b"NUMPAT" if not rest:
             answer = len(by_kind[PATTERN])
@@ -97,7 +98,7 @@ def _pubsub(connection: RespConnection, arguments: list[bytes]) -> None:
                 "PUBSUB takes CHANNELS [pattern], NUMSUB [channel …], NUMPAT, SHARDCHANNELS [pattern] or "
                 "SHARDNUMSUB [channel …]"
             )
-    connection.reply(replies.encode(answer, connection.resp3))
+    return replies.encode(answer, call.resp3)
 
 
 def _short(pattern: bytes) -> bytes:
@@ -130,5 +131,5 @@ COMMANDS = [
     *_SUBSCRIPTIONS,
     _command("publish", partial(_publish, False), 3, 3, "Send a message to the subscribers of a channel", _PUBLISHING),
     _command("spublish", partial(_publish, True), 3, 3, "Publish to a sharded channel", _PUBLISHING),
-    _command("pubsub", _pubsub, 2, ANY_NUMBER, "Subscriptions on this node", ()),
+    without_keys("pubsub", _pubsub, 2, ANY_NUMBER, "Subscriptions on this node", (), _GROUP),
 ]

@@ -8,9 +8,8 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.call import Call, DataCommand, on_keys
+from quorate.api.resp.call import Call, DataCommand, handler_of, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
-from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import integer_amount
 from quorate.api.resp.pops import until_known
 from quorate.api.resp.scripting.calls import ScriptCalls
@@ -25,7 +24,7 @@ _MISSING: Final = replies.error("NOSCRIPT", "No matching script. Please use EVAL
 
 
 def _evaluate(by_digest: bool, read_only: bool) -> DataCommand:
-    """EVAL script numkeys [key …] [argument …], and its variants."""
+    """Build a variant of `EVAL script numkeys [key …] [argument …]`."""
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         scripts = call.connection.server.scripts
@@ -37,7 +36,7 @@ def _evaluate(by_digest: bool, read_only: bool) -> DataCommand:
         names, others = arguments[3 : 3 + count], arguments[3 + count :]
         keys = [call.key(name) for name in names]
         require_no_conflicts(call.store, keys, "scripts need", INTERLEAVED)
-        digest = arguments[1].lower() if by_digest else _load(call.connection, arguments[1])
+        digest = arguments[1].lower() if by_digest else await _load(call, arguments[1])
         source = scripts.body_of(digest) if by_digest else arguments[1]
         if source is None:
             return _MISSING
@@ -49,12 +48,12 @@ def _evaluate(by_digest: bool, read_only: bool) -> DataCommand:
 
 
 class _Runs:
-    """The runs of one call of a script, and what each learns for the next."""
+    """The runs of one call of a script. Each passes on what it has learned to the next."""
 
     def __init__(self, digest: bytes, source: bytes, invocation: Invocation, only_reads: bool) -> None:
         self._script = (digest, source, invocation)
         self._only_reads = only_reads
-        self._is_long = False
+        self._long_run: ScriptCalls | None = None
         self._misses = 0
 
     async def run(self, call: Call) -> bytes:
@@ -65,45 +64,58 @@ class _Runs:
             await long_steps.wait()
         lookahead, began_ms = Lookahead(workspace, self._misses), clock.monotonic_ms()
         try:
-            if not self._is_long:
-                commands = ScriptCalls(call.fork(), self._only_reads, lookahead)
+            if self._long_run is not None:
+                await self._long_run.pause()  # It raises if the script was killed.
+            else:
                 try:
                     with workspace.savepoint():
-                        return scripts.run(*self._script, commands)
+                        return scripts.run(*self._script, ScriptCalls(call.fork(), self._only_reads, lookahead))
                 except ScriptIsLong:
-                    if not commands.has_called:
-                        raise
+                    lookahead = Lookahead(workspace, self._misses)
                 finally:
                     long_steps.note(clock.monotonic_ms() - began_ms)
-                self._is_long, lookahead = True, Lookahead(workspace, self._misses)
-            return await scripts.run_in_steps(*self._script, ScriptCalls(call.fork(), self._only_reads, lookahead))
+            self._long_run = ScriptCalls(call.fork(), self._only_reads, lookahead)
+            return await scripts.run_in_steps(*self._script, self._long_run)
         finally:
             self._misses += lookahead.has_missed
 
 
-def _load(connection: RespConnection, body: bytes) -> bytes:
-    """Keep a script, here and at the other nodes."""
-    digest, new = connection.server.scripts.add(body)
+async def _load(call: Call, body: bytes) -> bytes:
+    """Store a script on this node and the others, and return its SHA-1.
+
+    The text is stored before any wait, so that an EVALSHA behind it in the pipeline finds it.
+    """
+    server, clock, long_steps = call.connection.server, call.database.clock, call.database.long_steps
+    digest, new = server.scripts.add(body)
+    if server.scripts.is_compiled(digest):
+        return digest
+    if long_steps.is_spent:
+        await long_steps.wait()
+    began_ms = clock.monotonic_ms()
+    try:
+        server.scripts.check(digest, body)
+    finally:
+        long_steps.note(clock.monotonic_ms() - began_ms)
     if new:
-        connection.server.store.publish(CHANNEL, body, True)
+        server.store.publish(CHANNEL, body, True)
     return digest
 
 
-def _script(connection: RespConnection, arguments: list[bytes]) -> None:
+async def _script(call: Call, arguments: list[bytes]) -> bytes:
     """SCRIPT LOAD script | EXISTS sha1 … | FLUSH [ASYNC | SYNC] | KILL"""
     action, rest = arguments[1].upper(), arguments[2:]
-    scripts = connection.server.scripts
+    scripts = call.connection.server.scripts
     if action == b"LOAD" and len(rest) == 1:
-        connection.reply(replies.bulk(_load(connection, rest[0])))
-    elif action == b"EXISTS" and rest:
-        connection.reply(replies.array([replies.integer(digest.lower() in scripts) for digest in rest]))
-    elif action == b"FLUSH" and (not rest or (len(rest) == 1 and rest[0].upper() in (b"ASYNC", b"SYNC"))):
+        return replies.bulk(await _load(call, rest[0]))
+    if action == b"EXISTS" and rest:
+        return replies.array([replies.integer(digest.lower() in scripts) for digest in rest])
+    if action == b"FLUSH" and (not rest or (len(rest) == 1 and rest[0].upper() in (b"ASYNC", b"SYNC"))):
         scripts.clear()
-        connection.reply(replies.OK)
-    elif action == b"KILL" and not rest:
-        connection.reply(replies.error("NOTBUSY", "No scripts in execution right now."))
-    else:
-        raise CallerError("use SCRIPT LOAD script, SCRIPT EXISTS sha1 …, SCRIPT FLUSH or SCRIPT KILL")
+        return replies.OK
+    if action == b"KILL" and not rest:
+        killed = [one.kill(call.account) for one in scripts.long_runs if isinstance(one, ScriptCalls)]
+        return replies.OK if any(killed) else replies.error("NOTBUSY", "No scripts in execution right now.")
+    raise CallerError("use SCRIPT LOAD script, SCRIPT EXISTS sha1 …, SCRIPT FLUSH or SCRIPT KILL")
 
 
 def _evaluating(name: str, summary: str, read_only: bool) -> Command:
@@ -117,5 +129,7 @@ COMMANDS = [
     _evaluating("evalsha", "Run a Lua script that was sent before", read_only=False),
     _evaluating("eval_ro", "Run a Lua script that only reads", read_only=True),
     _evaluating("evalsha_ro", "Run a Lua script that only reads and was sent before", read_only=True),
-    Command("script", _script, 2, ANY_NUMBER, "Keep, look up and forget Lua scripts", ("noscript",), group=_GROUP),
+    Command(
+        "script", handler_of(_script), 2, ANY_NUMBER, "Load, flush or kill Lua scripts", ("noscript",), group=_GROUP
+    ),
 ]

@@ -1,1 +1,5 @@
-"""Lua scripts."""
+"""Runs Lua scripts as transactions.
+
+No script can abort the process, reach the machine, or stall other clients. Read `scripts` first, then `sandbox` and
+`sandbox.lua`. `calls` runs a script's commands, and the other Lua files are the libraries that scripts see.
+"""

@@ -2,77 +2,21 @@
 -- limits a script's time cannot interrupt them. Some also overflow C's integers.
 
 local check_time = ...
-local error, type, tostring, tonumber, select = error, type, tostring, tonumber, select
-local find, match, gmatch, gsub, rep, sub = string.find, string.match, string.gmatch, string.gsub, string.rep, string.sub
-local sort, insert, remove, concat = table.sort, table.insert, table.remove, table.concat
-local unpack = unpack
+local error, type, tostring, tonumber, select, unpack = error, type, tostring, tonumber, select, unpack
+local rep, sort, insert, remove, concat = string.rep, table.sort, table.insert, table.remove, table.concat
 
-local STEPS_MAX, MATCHED_BYTES_MAX, COMPARED_BYTES_MAX = 1e7, 5e7, 5e8
-local REPEATED_BYTES_MAX = 1048576
+local REPEATED_BYTES_MAX = 1048576  -- Longer strings are built by doubling, which is faster and can be interrupted.
 local ELEMENTS_MAX = 4194304  -- More than fit in memory. Only a table with gaps has a greater length.
 local INT_MIN, INT_MAX = -2 ^ 31, 2 ^ 31 - 1
-local LONG = 4096  -- A call on more bytes or elements than this looks at the clock first.
+local LONG = 4096  -- A call on more bytes or elements than this checks the time first.
 
-local function too_long(what, text)
-  error("this " .. what .. " could take too long on a string of " .. #text .. " bytes", 4)
-end
-
--- A search can take as long as the size of the string and that of the pattern, multiplied. Each quantifier multiplies it
--- by the size of the string again, except for the last one if nothing follows it: what it takes is never given back.
-local function check(text, pattern, plain, replacement)
-  if type(text) == "number" then text = tostring(text) end
-  if type(pattern) == "number" then pattern = tostring(pattern) end
-  if type(text) ~= "string" or type(pattern) ~= "string" then return end
-  if #text + #pattern > LONG then check_time() end
-  if plain then
-    if (#text - #pattern + 1) * #pattern > COMPARED_BYTES_MAX then too_long("search", text) end
-    return
-  end
-  if type(replacement) == "string" and #text * #replacement > STEPS_MAX and find(replacement, "%", 1, true) then
-    too_long("replacement", text)
-  end
-  local anchored = sub(pattern, 1, 1) == "^"
-  if not anchored and #text * #pattern > MATCHED_BYTES_MAX then too_long("search", text) end
-  if not find(pattern, "[%*%+%-%?b]") then return end
-  if #pattern > 1000 then error("pattern too long", 3) end
-  local bare = gsub(gsub(pattern, "%%.", "x"), "%[%^?%]?[^%]]*%]", "x")
-  bare = gsub(bare, "[%*%+%-%?](%)*)$", "%1")
-  local _, loops = gsub(bare, "[%*%+%-]", "")
-  loops = loops + select(2, gsub(pattern, "%%b", ""))
-  local _, options = gsub(bare, "%?", "")
-  local steps = (#text + 1) ^ (anchored and loops or loops + 1) * 3 ^ options
-  if (loops + options > 0 and steps > STEPS_MAX) or (steps + #text) * #pattern > COMPARED_BYTES_MAX then
-    too_long("pattern", text)
-  end
-  if steps > LONG then check_time() end
-end
-
-string.find = function(text, pattern, from, plain)
-  check(text, pattern, plain or (type(pattern) == "string" and not find(pattern, "[%^%$%*%+%?%.%(%[%%%-]")))
-  return find(text, pattern, from, plain)
-end
-string.match = function(text, pattern, from)
-  check(text, pattern)
-  return match(text, pattern, from)
-end
-string.gmatch = function(text, pattern)
-  check(text, pattern)
-  if type(pattern) == "string" and sub(pattern, 1, 1) == "^" then check(text, "%" .. pattern) end  -- No anchor here.
-  return gmatch(text, pattern)
-end
-string.gsub = function(text, pattern, by, count)
-  check(text, pattern, false, by)
-  -- Lua code for each match lets the hook end a long run of them.
-  if type(by) == "function" then return gsub(text, pattern, function(...) return (by(...)) end, count) end
-  if count == nil and type(text) == "string" and #text > REPEATED_BYTES_MAX then
-    for _ in string.gmatch(text, pattern) do end
-  end
-  return gsub(text, pattern, by, count)
-end
-string.rep = function(text, count)
+function string.rep(text, count)
   if type(text) == "number" then text = tostring(text) end
   local size = #text * count
-  if size > REPEATED_BYTES_MAX then error("string.rep makes at most 1 MiB", 2) end
+  if size > REPEATED_BYTES_MAX and count + 0 >= 2 then
+    check_time()
+    return string.rep(text .. text, count / 2) .. rep(text, count % 2)
+  end
   if not (size >= 1) then return "" end  -- Lua would loop `count` times.
   if size > LONG then check_time() end
   return rep(text, count)

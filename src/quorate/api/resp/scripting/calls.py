@@ -1,4 +1,4 @@
-"""`redis.call`: the commands of a script run in the workspace of its transaction."""
+"""Implements `redis.call`: a script's commands run on the copies of the keys in its transaction."""
 
 from __future__ import annotations
 
@@ -7,41 +7,43 @@ from functools import partial
 from typing import Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.call import Call, execute
+from quorate.api.resp.call import Call, DataCommand, execute
 from quorate.api.resp.options import database_number
 from quorate.api.resp.subscriptions import check_channel
 from quorate.base import limits, steps
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
-from quorate.base.limits import ISOLATED_KEYS_MAX, MIB, SCRIPT_DATA_BYTES_MAX
-from quorate.data import listing
-from quorate.data.key_patterns import KeyPattern
+from quorate.base.limits import MIB, SCRIPT_DATA_BYTES_MAX
 from quorate.data.session import Operation
 from quorate.data.transactions.lookahead import Lookahead
+from quorate.node.users.users import Account
 
 _AGAIN: Final = replies.error("ERR", "the script runs again, with what is missing")
 _WITHOUT_KEYS: Final = frozenset((b"TIME", b"PING", b"ECHO"))
+_SCANNED_MIN: Final = 1_000
+"""Each page of a SCAN costs another run of the script, so it has at least this many keys."""
 _PUBLISHING: Final = (b"PUBLISH", b"SPUBLISH")
 
 
 class ScriptCalls:
-    """The commands of one run of a script."""
+    """Runs the commands of one run of a script."""
 
     def __init__(self, call: Call, read_only: bool, lookahead: Lookahead) -> None:
         self._call = call
         self._lookahead = lookahead
         self._read_only = read_only
         self._database = call.connection.database
-        """A SELECT in the script lasts until the script ends."""
+        """The selected database. A SELECT in the script lasts only until the script ends."""
         self._published_bytes = 0
-        self.has_called = False
+        self._random_keys = 0
+        self._is_killed = False
 
     def limit_by(self, is_late: Callable[[], bool]) -> None:
         self._call.script_is_late = is_late
 
     def reply_to(self, arguments: list[bytes], resp3: bool) -> bytes:
-        """The reply, which the sandbox converts to Lua values."""
-        self._call.resp3, self.has_called = resp3, True
+        """Run a command without a pause, and return its reply."""
+        self._call.resp3 = resp3
         connection = self._call.connection
         selected, connection.database = connection.database, self._database
         self._call.in_script = True
@@ -54,11 +56,11 @@ class ScriptCalls:
             connection.database, self._call.in_script = selected, False
 
     async def wait_for_reply(self, arguments: list[bytes], resp3: bool) -> bytes:
-        """Raises `CallerError` to stop the script."""
+        """Run a command, which may pause, and return its reply. Raises `CallerError` to stop the script."""
         assert self._call.workspace is not None, "a script is a transaction"
         if self._call.workspace.string_bytes > limits.TRANSACTION_BYTES_MAX:  # SETRANGE and SETBIT make large values.
             raise CallerError(f"a script writes at most {limits.TRANSACTION_BYTES_MAX // MIB} MiB; use several scripts")
-        if self._database != self._call.connection.database:  # The connection's other commands must not see it.
+        if self._database != self._call.connection.database:  # A pause would expose the script's SELECT.
             return self.reply_to(arguments, resp3)
         self._call.resp3 = resp3
         try:
@@ -68,10 +70,19 @@ class ScriptCalls:
         return started if isinstance(started, bytes) else await started
 
     async def pause(self, delay_ms: float = 0) -> None:
-        await self._call.pause(delay_ms)
+        """Let other requests run. Raises `CallerError` if the script was killed."""
+        await (self._call.pause(delay_ms) if delay_ms else self._call.database.long_steps.wait())
+        if self._is_killed:
+            raise CallerError("Script killed by user with SCRIPT KILL; it has changed nothing")
+
+    def kill(self, account: Account) -> bool:
+        """Stop the script at its next pause, if `account` is its user or an admin. Returns whether it is."""
+        may_kill = account.everything or account.name == self._call.account.name
+        self._is_killed = self._is_killed or may_kill
+        return may_kill
 
     def _start(self, arguments: list[bytes]) -> bytes | Operation[bytes]:
-        """The reply, or the operation that produces it."""
+        """Return a command's reply, or the operation that produces it."""
         call = self._call
         assert call.workspace is not None, "a script is a transaction"
         name = arguments[0].upper()
@@ -80,7 +91,7 @@ class ScriptCalls:
             return replies.error("ERR", f"Unknown Redis command called from script: '{replies.shown(name)}'")
         if not command.arguments_min <= len(arguments) <= command.arguments_max:
             return replies.error("ERR", "Wrong number of args calling Redis command from script")
-        denied = call.connection.denial(command, arguments, call.account)  # Before any key is read or listed.
+        denied = call.connection.denial(command, arguments, call.account)  # Check before any key is read.
         if denied:
             return denied
         if name in _WITHOUT_KEYS:
@@ -88,8 +99,8 @@ class ScriptCalls:
         if name == b"SELECT":
             self._database = database_number(arguments[1])
             return replies.OK
-        if name == b"KEYS":
-            return _keys(call, arguments[1])
+        if command.run is not None and not command.first_key:
+            return self._read_outside(command.run, arguments)
         if "noscript" in command.flags:
             return replies.error("ERR", "This Redis command is not allowed from script")
         if self._read_only and ("write" in command.flags or name in _PUBLISHING):
@@ -100,8 +111,30 @@ class ScriptCalls:
         session = self._lookahead.session_for(call, [split_name(one) for one in names])
         return _AGAIN if session is None else execute(session, command, arguments)
 
+    def _read_outside(self, run: DataCommand, arguments: list[bytes]) -> bytes:
+        """Return the reply to a command without keys, such as SCAN.
+
+        It cannot run on copies, so the transaction runs it between two runs of the script, and keeps its reply.
+        """
+        call, outside = self._call, self._call.fork()
+        assert call.workspace is not None
+        outside.store, outside.workspace, outside.in_script = call.database.store, None, False
+        outside.selected, outside.scanned_min = self._database, _SCANNED_MIN
+
+        async def read() -> list[bytes]:
+            try:
+                return [await run(outside, arguments)]
+            except CallerError as error:  # Other failures end the transaction, so that it changes nothing.
+                return [replies.caller_error(error)]
+
+        is_random = arguments[0].upper() == b"RANDOMKEY"
+        self._random_keys += is_random
+        name = (call.account.name, self._database, call.resp3, is_random and self._random_keys, *arguments)
+        reply = call.workspace.listing(name, read)
+        return _AGAIN if reply is None else reply[0]
+
     def _publish(self, channel: bytes, message: bytes, sharded: bool) -> bytes:
-        """The message is sent only if this run commits. The reply counts the present subscribers."""
+        """Schedule a message for when this run commits, and reply with the current number of subscribers."""
         server, workspace = self._call.connection.server, self._call.workspace
         assert workspace is not None
         check_channel(channel)
@@ -116,14 +149,3 @@ def _without_keys(call: Call, name: bytes, arguments: list[bytes]) -> bytes:
     if name == b"TIME":
         return replies.time(call.database.clock.wall_ms())
     return replies.bulk(arguments[1]) if len(arguments) > 1 else replies.PONG
-
-
-def _keys(call: Call, text: bytes) -> bytes:
-    """A script cannot wait, so the runner lists the names between two runs."""
-    assert call.workspace is not None
-    pattern, outside = KeyPattern(text, call.connection.database), call.fork()
-    outside.store, outside.workspace, outside.in_script = call.database.store, None, False
-    names = call.workspace.listing(
-        (call.account.name, call.connection.database, text), lambda: listing.names(outside, pattern, ISOLATED_KEYS_MAX)
-    )
-    return _AGAIN if names is None else replies.bulks(call.connection.shown(names))

@@ -7,8 +7,7 @@ local find, match, gsub, sub = string.find, string.match, string.gsub, string.su
 local byte, char, format, concat = string.byte, string.char, string.format, table.concat
 
 local DEPTH_MAX = 1000
--- The hook cannot interrupt one search. No script could convert a text of this size within its time.
-local TEXT_BYTES_MAX = 4194304
+local TEXT_BYTES_MAX = 16777216  -- The hook cannot interrupt a search through one string.
 local LONG = 65536
 local null = newproxy(false)
 

@@ -1,16 +1,16 @@
--- The world of a script, as Redis has it: what it may call, and for how long. Run once in each Lua state.
+-- Sets up a Lua state for scripts: the functions that they may call, as in Redis, and their limits.
 --
 -- Scripts see no function that reaches the machine, and no object of Python's. Only strings, numbers and booleans pass
 -- between Lua and Python.
 
-local from_python, files, TOO_LONG, INSTRUCTIONS_MAX, SECONDS_MAX, HELD_KIB_MAX, COMMANDS_MAX, SENT_BYTES_MAX = ...
+local from_python, files, TOO_LONG, STEP_SECONDS, HELD_KIB_MAX, COMMANDS_MAX, SENT_BYTES_MAX = ...
 local error, pcall, xpcall, type, tostring, tonumber, select = error, pcall, xpcall, type, tostring, tonumber, select
 local unpack, setmetatable, rawset, rawget, setfenv, load = unpack, setmetatable, rawset, rawget, setfenv, load
 local sethook, getinfo, clock, garbage = debug.sethook, debug.getinfo, os.clock, collectgarbage
 local find, gmatch, gsub, sub, upper, format = string.find, string.gmatch, string.gsub, string.sub, string.upper, string.format
-local concat, maxn, create, resume, yield = table.concat, table.maxn, coroutine.create, coroutine.resume, coroutine.yield
+local concat, maxn = table.concat, table.maxn
 
--- Instructions between two looks at the clock. With much data, one instruction can copy or compare megabytes.
+-- Instructions between two checks of the time. With much data, one instruction can copy or compare megabytes.
 local INSTRUCTIONS_BETWEEN, INSTRUCTIONS_BETWEEN_LARGE, LARGE_KIB = 200, 20, 4096
 local CALLERS_SEARCHED = 20
 local COMPILED_BYTES_BETWEEN = 4096
@@ -29,7 +29,7 @@ local function check_memory()
   end
 end
 
--- Python's function `name`, which takes only strings and numbers, and returns a number.
+-- Wraps Python's function `name`, which takes only strings and numbers, and returns a number.
 local function computing(name)
   local called = from_python[name]
   return function(...)
@@ -38,7 +38,7 @@ local function computing(name)
   end
 end
 
--- The same for a function that takes a table or returns a string. Python allocates in Lua then, which must not fail.
+-- Wraps one that takes a table or returns a string. Python then allocates in Lua, which must not fail.
 local function allocating(name)
   local called = from_python[name]
   return function(...)
@@ -82,28 +82,17 @@ local function look()
   end
 end
 
--- The libraries keep the functions of `string` and `table` that they find, so `bounds` comes last.
+-- The libraries keep the functions of `string` and `table` that they find, so `bounds` and `patterns` come last.
 local bytes, replies, set_random_state = files.bytes(), files.replies(), files.random()
 local cjson, reset_cjson = files.cjson(stop)
 local cmsgpack, struct = files.cmsgpack(bytes), files.struct(bytes)
+files.patterns(check_time)
 files.bounds(check_time)
 
 -- The library redis.
 
 local resp3 = false  -- The running script has called setresp(3).
-local thread  -- The coroutine of a script that runs in steps.
-local open_pcalls, yielding = 0, false
 local commands_left, bytes_left = 0, 0  -- Counted here, because Python copies each argument, even a repeated one.
-
--- Lua 5.1 cannot yield inside `pcall`. Nor can it in a metamethod, iterator or callback: that error ends the script.
-local function reply_to(arguments, count)
-  if not thread or open_pcalls > 0 then return call_store(arguments, count, resp3) end
-  check_memory()
-  yielding = true
-  local reply = yield(arguments)
-  yielding = false
-  return reply
-end
 
 local function call(...)
   local count = select("#", ...)
@@ -120,7 +109,7 @@ local function call(...)
   end
   commands_left = commands_left - 1
   if commands_left < 0 or bytes_left < 0 then stop() end
-  local reply = reply_to(arguments, count)
+  local reply = call_store(arguments, count, resp3)
   check_time()
   return (replies.value_at(reply, 1))
 end
@@ -213,24 +202,13 @@ local function with_text_errors(done, ...)
   return false, rawget(..., "err")
 end
 
-local function closed(...)
-  open_pcalls = open_pcalls - 1
-  return ...
-end
-
-local function counted_pcall(...)
-  if select("#", ...) == 0 then error("bad argument #1 to 'pcall' (value expected)", 2) end
-  open_pcalls = open_pcalls + 1
-  return closed(pcall(...))
-end
-
 local globals = setmetatable({
   _VERSION = _VERSION, assert = assert, error = error, ipairs = ipairs, next = next, pairs = pairs,
-  pcall = function(...) return with_text_errors(counted_pcall(...)) end,
+  pcall = function(...) return with_text_errors(pcall(...)) end,
   rawequal = rawequal, rawget = rawget, select = select, tonumber = tonumber, tostring = tostring, type = type,
   unpack = _G.unpack, getmetatable = getmetatable, setmetatable = setmetatable,
   xpcall = function(action, handler)  -- The hook is off in a handler of Lua's own xpcall, so that could run for ever.
-    local results = { counted_pcall(action) }
+    local results = { pcall(action) }
     if results[1] then return unpack(results, 1, maxn(results)) end
     return false, handler(results[2])
   end,
@@ -244,7 +222,7 @@ local globals = setmetatable({
 }, { __index = absent })
 local environment = { __index = globals, __newindex = refuse, __metatable = false }
 
--- For Python.
+-- The entry points for Python.
 
 -- No hook runs in the compiler, so it gets the text in pieces, with a look at the clock before each.
 local function compile(body)
@@ -261,8 +239,7 @@ local failed_line = 0
 
 local function note_line(problem)
   for level = 1, CALLERS_SEARCHED do
-    local caller
-    if thread then caller = getinfo(thread, level, "Sl") else caller = getinfo(level, "Sl") end
+    local caller = getinfo(level, "Sl")
     if not caller then break end
     if caller.source == "@user_script" then
       failed_line = caller.currentline
@@ -272,7 +249,7 @@ local function note_line(problem)
   return problem
 end
 
--- A function that runs the script, and returns the parts of its reply.
+-- Returns a function that runs the script, and returns the parts of its reply.
 local function prepared(script, keys, arguments, client_resp3, random_state)
   local world = setmetatable({ KEYS = keys, ARGV = arguments }, environment)
   rawset(world, "_G", read_only(world))
@@ -280,7 +257,7 @@ local function prepared(script, keys, arguments, client_resp3, random_state)
   set_random_state(random_state)
   reset_cjson()
   commands_left, bytes_left = COMMANDS_MAX, SENT_BYTES_MAX
-  resp3, failed_line, open_pcalls, between = false, 0, 0, INSTRUCTIONS_BETWEEN_LARGE
+  resp3, failed_line, between = false, 0, INSTRUCTIONS_BETWEEN_LARGE
   return function()
     local value, parts = script(), {}
     replies.encode(value, parts, client_resp3, resp3, 0)
@@ -288,7 +265,7 @@ local function prepared(script, keys, arguments, client_resp3, random_state)
   end
 end
 
--- True and the reply, or false, the error and its line.
+-- Returns true and the reply, or false, the error and its line.
 local function outcome(done, result)
   if done then return true, concat(result), 0 end
   if type(result) == "table" then  -- Not `tostring`: the script may have defined what that does.
@@ -298,29 +275,13 @@ local function outcome(done, result)
   return false, "ERR " .. ((type(result) == "string" or type(result) == "number") and result or type(result)), failed_line
 end
 
-local function run(...)
+local function run(instructions_max, ...)
   local whole = prepared(...)
-  ask_at, instructions_left = clock() + SECONDS_MAX, INSTRUCTIONS_MAX
+  ask_at, instructions_left = clock() + STEP_SECONDS, instructions_max
   sethook(look, "", between)
   local done, result = xpcall(whole, note_line)
   sethook()
   return outcome(done, result)
-end
-
--- Continues with the reply to the last command. Returns the outcome, or nil, the next command and its protocol.
-local function step(reply)
-  ask_at, instructions_left = clock() + SECONDS_MAX, math.huge
-  sethook(thread, look, "", between)
-  local done, result = resume(thread, reply)
-  if done and yielding then return nil, result, resp3 end
-  if not done then note_line() end
-  return outcome(done, yielding and TOO_LONG or result)
-end
-
--- The state must not be used for another script afterwards.
-local function first_step(...)
-  thread = create(prepared(...))
-  return step()
 end
 
 local function for_python(...)
@@ -336,4 +297,4 @@ local function entry(action)
   end
 end
 
-return entry(compile), entry(run), entry(first_step), entry(step)
+return entry(compile), entry(run)

@@ -1,31 +1,26 @@
-"""Runs Lua scripts within bounds.
+"""Runs Lua 5.1 scripts within limits of time and memory.
 
-The Lua files are what scripts see of the world. This module owns the Lua state, which is thrown away when a script has
-used up its time or much memory, so that the next one starts afresh.
+Lua aborts the process if an allocation fails while Python has control. So its memory is limited only while Lua code
+runs inside a protected call: `sandbox.lua` sets the limit on entry, and raises it before Python continues.
 
-Lua ends the whole process if an allocation fails while Python has control. So its memory has a limit only while Lua
-code runs inside a protected call. `sandbox.lua` sets the limit on entry, and makes room before Python continues.
-
-A script runs on the loop's thread, and all other requests of the node wait meanwhile. That is why it gets a few
-milliseconds only. One that needs more for its commands runs again as a coroutine in a state of its own, and pauses
-between them. Usual scripts do not run like that, because Lua cannot yield everywhere.
-
-Lua 5.1 is the version of Redis. Rejected: LuaJIT, whose compiled loops no hook interrupts. A thread: each command that
-the script calls would need to change threads twice, and a pattern that never ends could not be ended there either.
+A script first runs on the event loop's thread, and gets a few milliseconds. If it needs more, it starts again in a new
+Lua state, and pauses regularly for other requests. Lua 5.1 cannot yield from a hook or inside `pcall`, so that run has
+a thread of its own, which serves only as a coroutine: the thread and the event loop never run at the same time.
 """
 
 from __future__ import annotations
 
 import gc
 import hashlib
+import threading
 import weakref
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from math import inf
 from pathlib import Path
+from queue import SimpleQueue
 from time import thread_time
-from typing import Any, Final
-
-from lupa import lua51
+from typing import Any, Final, NamedTuple
 
 from quorate.api.resp import replies
 from quorate.api.resp.scripting.scripts import Commands, Invocation
@@ -47,30 +42,94 @@ from quorate.base.limits import (
 )
 
 Call = Callable[[list[bytes], bool], bytes]
-"""Executes a command, and gives its reply: in RESP3 if the second argument is true."""
+"""Runs a command, and returns its reply. The second argument selects RESP3."""
 Outcome = tuple[bool, bytes, int]
-"""(True, the reply, 0) if the script came to its end, or else (False, the error, its line or 0)."""
-_FILES: Final = ("bounds", "bytes", "cjson", "cmsgpack", "random", "replies", "struct")
+"""(True, the reply, 0) if a script has finished, or else (False, the error, its line or 0)."""
+_FILES: Final = ("bounds", "bytes", "cjson", "cmsgpack", "patterns", "random", "replies", "struct")
 _STATE_BYTES_MAX: Final = 2 * SCRIPT_MEMORY_BYTES_MAX
-"""Garbage counts too, because Lua 5.1 does not collect it when an allocation fails."""
+"""The limit of a Lua state. It includes garbage, which Lua 5.1 does not collect when an allocation fails."""
 _ROOM_BYTES: Final = SCRIPT_DATA_BYTES_MAX + 2 * _STATE_BYTES_MAX
-"""Enough for the largest reply, even if Lua's stack and its table of strings both double."""
+"""Extra memory while Python has control: enough for the largest reply, even if Lua's stack and string table double."""
 _UNLIMITED: Final = 0
 _ARGUMENTS_BETWEEN: Final = 32
-"""Between two looks at the clock."""
+"""How many arguments are passed to Lua between two checks of the time."""
 _TOO_LONG: Final = b"the script has run for too long"
 _NO_MEMORY: Final = b"ERR not enough memory"
+_STEP_S: Final = ISOLATED_TURN_MS / 1000
+_STOP: Final = replies.error("ERR", "the script was stopped")
+_THREAD_STACK_BYTES: Final = 16 * MIB
+"""Lua's deepest recursion in C needs about 2 MiB, and some systems give a thread less by default."""
 _MASK: Final = (1 << 32) - 1
 
 
+class _Request(NamedTuple):
+    """What a script that runs in steps needs from the event loop: a command's reply, or a pause if there is none."""
+
+    used_s: float
+    arguments: list[bytes]
+    resp3: bool
+
+
+class _Coroutine:
+    """Runs `work` on a thread that alternates with the event loop."""
+
+    def __init__(self, work: Callable[[_Coroutine], Outcome]) -> None:
+        self._requests: SimpleQueue[_Request | Outcome | Exception] = SimpleQueue()
+        self._replies: SimpleQueue[bytes] = SimpleQueue()
+        self._is_stopped = False
+        usual_bytes = threading.stack_size(_THREAD_STACK_BYTES)
+        try:
+            threading.Thread(target=self._run, args=(work,), name="script", daemon=True).start()
+        except RuntimeError as error:
+            raise CallerError(f"the node cannot run a long script now: {error}") from None
+        finally:
+            threading.stack_size(usual_bytes)
+
+    def _run(self, work: Callable[[_Coroutine], Outcome]) -> None:
+        self._replies.get()
+        try:
+            self._requests.put(work(self))
+        except Exception as error:
+            self._requests.put(error)
+
+    def ask(self, request: _Request) -> bytes:
+        """Hand control to the event loop, and return its reply. Called on the script's thread."""
+        if self._is_stopped:
+            return _STOP
+        self._requests.put(request)
+        return self._replies.get()
+
+    def resume(self, reply: bytes) -> _Request | Outcome:
+        """Hand control to the thread, and return its next request or its outcome."""
+        collects = gc.isenabled()
+        gc.disable()  # Finalizers of the node's objects must not run on the script's thread.
+        try:
+            self._replies.put(reply)
+            request = self._requests.get()
+        finally:
+            if collects:
+                gc.enable()
+        if isinstance(request, Exception):
+            raise request
+        return request
+
+    def stop(self) -> None:
+        """Have the thread unwind its script and end. This does not wait, because the garbage collector may call it."""
+        self._is_stopped = True
+        self._replies.put(_STOP)
+
+
 class LuaSandbox:
-    """One Lua state. `spent` says that it should not be used again."""
+    """One Lua state. Once it is `spent`, it should be replaced."""
 
     LATE: Final = b"ERR " + _TOO_LONG
     STOPPED: Final = (LATE, _NO_MEMORY)
     """The errors of a script that has exceeded a limit."""
 
     def __init__(self, state_bytes_max: int = _STATE_BYTES_MAX) -> None:
+        from lupa import lua51  # noqa: PLC0415 - most nodes run no scripts
+
+        self._lua_error = lua51.LuaError
         self._runtime = lua51.LuaRuntime(
             encoding=None,
             register_eval=False,
@@ -79,9 +138,11 @@ class LuaSandbox:
             max_memory=_UNLIMITED,
         )
         self._call: Call = _no_command
+        self._ask: Call | None = None
+        """Set while a script runs in steps. Calling it without a command pauses the script."""
         self.spent = False
         self._own_end = self._whole_end = 0.0
-        """When the script has to end, without the time of its commands and with it, in this thread's processor time."""
+        """The script's deadlines in its thread's processor time: for its own work, and including its commands."""
         # A cycle through Lua would keep a spent state until Python's next full collection.
         weak = weakref.proxy(self)
         called = {
@@ -92,12 +153,11 @@ class LuaSandbox:
             b"sha1": _sha1,
             b"bits": _bits,
         }
-        self._compile, self._run, self._first_step, self._step = self._load("sandbox")(
+        self._compile, self._run = self._load("sandbox")(
             self._runtime.table_from(called),
             self._runtime.table_from({name.encode(): self._load(name) for name in _FILES}),
             _TOO_LONG,
-            SCRIPT_INSTRUCTIONS_MAX,
-            SCRIPT_TIME_MS_MAX / 1000,
+            _STEP_S,
             SCRIPT_MEMORY_BYTES_MAX // KIB,
             TRANSACTION_COMMANDS_MAX,
             TRANSACTION_BYTES_MAX,
@@ -108,13 +168,13 @@ class LuaSandbox:
         return self._runtime.execute(b"return assert(loadstring(...))", source, b"@" + name.encode())
 
     def compile(self, body: bytes) -> Any:
-        """The script as a function of Lua's. Raises `CallerError`."""
+        """Compile a script to a Lua function. Raises `CallerError`."""
         text = checked_text(body)
         function, safe_text = self._compiled(text), with_safe_functions(text)
         return function if safe_text is text else self._compiled(safe_text)
 
     def _compiled(self, text: bytes) -> Any:
-        function, problem = self._turn(_no_command, SCRIPT_LOAD_MS_MAX, self._compile, text)[:2]
+        function, problem = self._timed(_no_command, SCRIPT_LOAD_MS_MAX, self._protected, self._compile, text)[:2]
         if not function:
             if _TOO_LONG in problem:
                 problem = b"it takes more than %d ms to compile; pass its data as arguments" % SCRIPT_LOAD_MS_MAX
@@ -124,51 +184,65 @@ class LuaSandbox:
 
     def run(self, function: Any, invocation: Invocation, call: Call) -> Outcome:
         """Run a script without a pause."""
-        keys, arguments, _, _ = invocation
-        if sum(map(len, keys)) + sum(map(len, arguments)) > SCRIPT_DATA_BYTES_MAX:
+        if sum(map(len, invocation.keys)) + sum(map(len, invocation.arguments)) > SCRIPT_DATA_BYTES_MAX:
             return False, b"ERR the arguments of a script have at most %d MiB" % (SCRIPT_DATA_BYTES_MAX // MIB), 0
-        outcome: Outcome = self._turn(call, SCRIPT_TIME_MS_MAX, self._run, function, *self._given(invocation))
-        return outcome
+        return self._timed(call, SCRIPT_TIME_MS_MAX, self._start, function, invocation, SCRIPT_INSTRUCTIONS_MAX)
 
     async def run_in_steps(self, function: Any, invocation: Invocation, commands: Commands) -> Outcome:
-        """Run a script that `run` has stopped. Other requests run in between. This state is spent afterwards."""
+        """Run a script that `run` has stopped, and let other requests run in between. The state is spent afterwards."""
         self.spent = True
-        call, turn_ms = commands.reply_to, SCRIPT_TIME_MS_MAX + SCRIPT_COMMANDS_MS_MAX
-        commands.limit_by(self.is_late)
-        paused_at = thread_time()
-        ends_at = paused_at + LONG_SCRIPT_MS_MAX / 1000
-        step = self._turn(call, turn_ms, self._first_step, function, *self._given(invocation))
-        while step[0] is None:
-            arguments = [step[1][place] for place in range(1, len(step[1]) + 1)]
-            if thread_time() > ends_at:
-                return False, self.LATE, 0
-            reply = _bounded(await commands.wait_for_reply(arguments, step[2]))
-            if thread_time() > paused_at + ISOLATED_TURN_MS / 1000:
-                await commands.pause()
-                paused_at = thread_time()
-            step = self._turn(call, turn_ms, self._step, reply)
-        outcome: Outcome = step
-        return outcome
+        thread = _Coroutine(lambda thread: self._run_in_thread(thread, function, invocation))
+        began = paused_at = thread_time()
+        try:
+            request = thread.resume(b"")
+            while isinstance(request, _Request):
+                now, reply = thread_time(), b""
+                if now - began + request.used_s > LONG_SCRIPT_MS_MAX / 1000:
+                    return False, self.LATE, 0
+                if request.arguments:
+                    commands.limit_by(partial(_is_after, now + SCRIPT_COMMANDS_MS_MAX / 1000))
+                    reply = await commands.wait_for_reply(request.arguments, request.resp3)
+                if not request.arguments or thread_time() > paused_at + _STEP_S:
+                    await commands.pause()
+                    paused_at = thread_time()
+                request = thread.resume(reply)
+            return request
+        finally:
+            thread.stop()
 
-    def _given(self, invocation: Invocation) -> tuple[Any, ...]:
+    def _run_in_thread(self, thread: _Coroutine, function: Any, invocation: Invocation) -> Outcome:
+        began = thread_time()
+
+        def ask(arguments: list[bytes], resp3: bool) -> bytes:
+            return thread.ask(_Request(thread_time() - began, arguments, resp3))
+
+        self._call, self._ask = ask, ask
+        self._own_end, self._whole_end = began + _STEP_S, inf
+        try:
+            return self._start(function, invocation, inf)
+        finally:
+            self._call, self._ask = _no_command, None
+
+    def _start(self, function: Any, invocation: Invocation, instructions_max: float) -> Outcome:
         keys, arguments, resp3, random = invocation
-        return self._table_of(keys), self._table_of(arguments), resp3, int(random * (1 << 48))
+        tables = self._table_of(keys), self._table_of(arguments)
+        if len(keys) + len(arguments) > _ARGUMENTS_BETWEEN and self._seconds_left() <= 0:
+            self.spent = True
+            return False, self.LATE, 0
+        return self._protected(self._run, instructions_max, function, *tables, resp3, int(random * (1 << 48)))
 
     def _table_of(self, texts: Sequence[bytes]) -> Any:
-        """Raises `CallerError`."""
         return self._runtime.table_from(texts if len(texts) <= _ARGUMENTS_BETWEEN else self._in_time(texts))
 
     def _in_time(self, texts: Sequence[bytes]) -> Iterator[bytes]:
-        """Lua hashes only some bytes of a long string, so similar strings take quadratic time."""
-        ends_at = thread_time() + SCRIPT_LOAD_MS_MAX / 1000
+        """Yield `texts` until the time is up. Lua hashes only part of a string, so similar ones take quadratic time."""
         for begin in range(0, len(texts), _ARGUMENTS_BETWEEN):
-            if thread_time() > ends_at:
-                self.spent = True
-                raise CallerError(f"the script's arguments take more than {SCRIPT_LOAD_MS_MAX} ms to load; send fewer")
+            if self._seconds_left() <= 0:
+                return
             yield from texts[begin : begin + _ARGUMENTS_BETWEEN]
 
-    def _turn(self, call: Call, own_ms: int, action: Callable[..., Any], *arguments: Any) -> Any:
-        """Run Lua within the limits. `own_ms`: its time without that of its commands."""
+    def _timed(self, call: Call, own_ms: int, action: Callable[..., Outcome], *arguments: Any) -> Outcome:
+        """Run `action` on this thread. `own_ms` limits its time, not counting that of its commands."""
         self._call = call
         collects = gc.isenabled()
         gc.disable()  # A collection of the whole heap would count against the script's time limit.
@@ -176,15 +250,21 @@ class LuaSandbox:
             began = thread_time()
             self._own_end = began + own_ms / 1000
             self._whole_end = began + max(own_ms, SCRIPT_TIME_MS_MAX + SCRIPT_COMMANDS_MS_MAX) / 1000
-            result = action(*arguments)
-        except lua51.LuaError as error:
+            return action(*arguments)
+        finally:
+            self._call = _no_command
+            if collects:
+                gc.enable()
+
+    def _protected(self, entry: Callable[..., Outcome], *arguments: Any) -> Outcome:
+        """Call an entry point of `sandbox.lua`, and lift the memory limit that it sets."""
+        try:
+            result = entry(*arguments)
+        except self._lua_error as error:
             self.spent = True
             result = False, self.LATE if _TOO_LONG.decode() in str(error) else _NO_MEMORY, 0
         finally:
             self._allow(_UNLIMITED)
-            self._call = _no_command
-            if collects:
-                gc.enable()
         if self._runtime.get_memory_used() > SCRIPT_MEMORY_BYTES_MAX // 2:
             self.spent = True
         return result
@@ -197,10 +277,15 @@ class LuaSandbox:
         self._runtime.set_max_memory(state_bytes)
 
     def _seconds_left(self) -> float:
-        return min(self._own_end, self._whole_end) - thread_time()
+        """Return the time until the script must stop. A script that runs in steps pauses here instead."""
+        left_s = min(self._own_end, self._whole_end) - thread_time()
+        if left_s > 0 or self._ask is None or self._ask([], False) is _STOP:
+            return left_s
+        self._own_end = thread_time() + _STEP_S
+        return _STEP_S
 
     def _on_call(self, arguments: Any, count: int, resp3: bool) -> bytes:
-        """`redis.call`. No exception may get into Lua."""
+        """Run a command for `redis.call`. No exception may reach Lua."""
         began = thread_time()
         try:
             return _bounded(self._call([arguments[place] for place in range(1, count + 1)], resp3))
@@ -208,6 +293,10 @@ class LuaSandbox:
             return replies.error("ERR", f"an internal error has ended the command: {type(error).__name__}")
         finally:
             self._own_end += thread_time() - began
+
+
+def _is_after(moment_s: float) -> bool:
+    return thread_time() > moment_s
 
 
 def _bounded(reply: bytes) -> bytes:
@@ -229,7 +318,7 @@ def _sha1(text: bytes) -> bytes:
 
 
 def _bits(name: bytes, left: float, right: float) -> int:
-    """An operation of Lua's library `bit`: on 32 bits, with a sign in the result."""
+    """Run an operation of Lua's library `bit`, on 32 bits with a signed result."""
     one, other = int(left) & _MASK, int(right) & _MASK
     by = other & 31
     match name:

@@ -1,10 +1,10 @@
-"""The scripts that a node keeps, by the SHA-1 of their text, as Redis has it.
+"""The node's cache of scripts, by the SHA-1 of their text.
 
-Clients send a script once and then only its SHA-1. If a node does not have it, it replies NOSCRIPT, and clients send
-the script again. So losing one costs a round trip, and the least recently used scripts make room for new ones.
+Clients send a script once, and then only its SHA-1. A node that lacks it replies NOSCRIPT, and the client resends it.
+So the cache can evict the least recently used scripts.
 
-A node also passes new scripts to the others, best effort, since a client may load a script through one and run it
-through another. The others only keep the text, and compile it when a client runs it.
+A node also publishes new scripts to the others, best effort, since a client may load a script through one node and run
+it through another. The others compile it only when a client runs it.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from quorate.api.resp import replies
+from quorate.api.resp.scripting.source import check_size
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -23,42 +24,42 @@ if TYPE_CHECKING:
     from quorate.api.resp.scripting.sandbox import LuaSandbox
 
 CHANNEL: Final = b"\0script"
-"""On which nodes pass scripts on. A client that publishes there loads a script."""
+"""The channel on which nodes publish new scripts. A client that publishes there only loads a script."""
 _FLAGS: Final = (b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
 _FIRST_LINE_BYTES_MAX: Final = 1024
 _BUSY: Final = Failure("overloaded", "not done: this node is running too many long scripts", [], 10)
 
 
 class ScriptIsLong(CallerError):
-    """A script has used up its time."""
+    """Raised when a script has used up its time."""
 
 
 class Commands(Protocol):
-    """What one run of a script calls. `resp3`: the protocol of the reply."""
+    """Runs the commands of one run of a script. `resp3` selects the protocol of a reply."""
 
     def reply_to(self, arguments: list[bytes], resp3: bool) -> bytes: ...
 
     async def wait_for_reply(self, arguments: list[bytes], resp3: bool) -> bytes:
-        """Like `reply_to`, but a long command lets other requests run."""
+        """Run a command like `reply_to`, but let other requests run during a long one."""
 
     async def pause(self, delay_ms: float = 0) -> None: ...
 
     def limit_by(self, is_late: Callable[[], bool]) -> None:
-        """A long command in `reply_to` gives up when this is true."""
+        """Have a long command in `reply_to` fail once `is_late` returns True."""
 
 
 class Invocation(NamedTuple):
-    """What a script gets from its caller."""
+    """The inputs of one call of a script."""
 
     keys: Sequence[bytes]
     arguments: Sequence[bytes]
     resp3: bool
     random: float
-    """From 0 to 1: the start of `math.random`. A script that runs again gets the same, and so picks the same keys."""
+    """The seed of `math.random`, from 0 to 1. A rerun gets the same seed, and so picks the same keys."""
 
 
 def flags_of(body: bytes) -> list[bytes]:
-    """The flags in a first line such as `#!lua flags=no-writes`. Raises `CallerError`."""
+    """Parse the flags in a first line such as `#!lua flags=no-writes`. Raises `CallerError`."""
     if not body.startswith(b"#!"):
         return []
     end = body.find(b"\n", 0, _FIRST_LINE_BYTES_MAX)
@@ -83,31 +84,43 @@ class Scripts:
 
     def __init__(self) -> None:
         self._bodies: dict[bytes, bytes] = {}
-        """SHA-1 → script, the least recently used first."""
+        """The scripts by their SHA-1, least recently used first."""
         self._bytes = 0
         self._functions: dict[bytes, Any] = {}
-        """Those that are compiled in the present sandbox."""
+        """The scripts that have been compiled in the current Lua state."""
         self._sandbox: LuaSandbox | None = None
-        self._long_runs = 0
+        self.long_runs: list[Commands] = []
+        """The scripts that are running in steps."""
 
     def __contains__(self, digest: bytes) -> bool:
         return digest in self._bodies
+
+    def is_compiled(self, digest: bytes) -> bool:
+        return digest in self._functions
 
     def body_of(self, digest: bytes) -> bytes | None:
         return self._bodies.get(digest)
 
     def add(self, body: bytes) -> tuple[bytes, bool]:
-        """Keep a script: its SHA-1, and whether it is new. Raises `CallerError` if it is none."""
+        """Store a script without compiling it. Returns its SHA-1, and whether it is new. Raises `CallerError`."""
         digest = _digest_of(body)
         new = digest not in self._bodies
         if new:
             flags_of(body)
-            self._compiled(digest, body)
+            check_size(body)
             self._keep(digest, body)
         return digest, new
 
+    def check(self, digest: bytes, body: bytes) -> None:
+        """Compile a script that `add` has stored. If it is invalid, drop it and raise `CallerError`."""
+        try:
+            self._compiled(digest, body)
+        except CallerError:
+            self._forget(digest)
+            raise
+
     def receive(self, body: bytes) -> None:
-        """Keep a script that another node has passed on."""
+        """Store a script that another node has published."""
         if len(body) <= limits.SCRIPTS_BYTES_MAX and (digest := _digest_of(body)) not in self._bodies:
             self._keep(digest, body)
 
@@ -118,13 +131,13 @@ class Scripts:
         self._sandbox = None
 
     def run(self, digest: bytes, body: bytes, invocation: Invocation, commands: Commands) -> bytes:
-        """The reply of a script that runs without a pause.
+        """Run a script without a pause, and return its reply.
 
         A script that fails keeps its earlier writes, as in Redis. One that exceeds a limit raises `CallerError`, so its
         transaction undoes them.
         """
         if digest in self._bodies:
-            self._bodies[digest] = self._bodies.pop(digest)  # It was used last.
+            self._bodies[digest] = self._bodies.pop(digest)  # Move it to the end of the eviction order.
 
         function = self._compiled(digest, body)
         sandbox = self._sandbox
@@ -133,19 +146,20 @@ class Scripts:
         return _reply(sandbox, digest, *sandbox.run(function, invocation, commands.reply_to))
 
     async def run_in_steps(self, digest: bytes, body: bytes, invocation: Invocation, commands: Commands) -> bytes:
-        """The same for a script that has raised `ScriptIsLong`. Other requests run between its commands."""
+        """Run a script that has raised `ScriptIsLong`, with pauses for other requests."""
         waited_ms = 0
-        while self._long_runs >= limits.LONG_SCRIPTS_MAX:
+        while len(self.long_runs) >= limits.LONG_SCRIPTS_MAX:
             if waited_ms >= limits.ISOLATED_MS_MAX:
                 raise Failed(_BUSY)
             await commands.pause(_BUSY.retry_after_ms)
             waited_ms += _BUSY.retry_after_ms
-        self._long_runs += 1
+        self.long_runs.append(commands)
         try:
+            await commands.pause()
             sandbox = _new_sandbox()
             return _reply(sandbox, digest, *await sandbox.run_in_steps(sandbox.compile(body), invocation, commands))
         finally:
-            self._long_runs -= 1
+            self.long_runs.remove(commands)
 
     def _compiled(self, digest: bytes, body: bytes) -> Any:
         if self._sandbox is None or self._sandbox.spent:
@@ -153,7 +167,9 @@ class Scripts:
             self._functions.clear()
         function = self._functions.get(digest)
         if function is None:
-            function = self._functions[digest] = self._sandbox.compile(body)
+            function = self._sandbox.compile(body)
+            if digest in self._bodies:
+                self._functions[digest] = function
         return function
 
     def _keep(self, digest: bytes, body: bytes) -> None:
@@ -163,7 +179,7 @@ class Scripts:
             self._forget(next(iter(self._bodies)))
 
     def _forget(self, digest: bytes) -> None:
-        self._bytes -= len(self._bodies.pop(digest))
+        self._bytes -= len(self._bodies.pop(digest, b""))
         self._functions.pop(digest, None)
 
 

@@ -27,10 +27,14 @@ _SELECT: Final = b"select_of_the_sandbox"
 """An alias of `select`, which the script may have redefined."""
 
 
-def checked_text(body: bytes) -> bytes:
-    """Check a script's size and form, and return it without its shebang. Raises `CallerError`."""
+def check_size(body: bytes) -> None:
     if len(body) > SCRIPTS_BYTES_MAX:
         raise CallerError(f"a script has at most {SCRIPTS_BYTES_MAX // MIB} MiB")
+
+
+def checked_text(body: bytes) -> bytes:
+    """Check a script's size and form, and return it without its shebang. Raises `CallerError`."""
+    check_size(body)
     if body.startswith(b"\x1b"):
         raise CallerError("a script is text, not compiled Lua")
     branches = chain.from_iterable(word.finditer(body) for word in _BRANCHES)

@@ -49,7 +49,9 @@ def kv_range(connection: RespConnection, arguments: list[bytes]) -> None:
             on_page(page)
 
     def on_page(page: KeysPage) -> None:
-        entries = list(map(replies.bulk, connection.shown([canonical_name(bucket, key) for key in page.keys])))
+        entries = list(
+            map(replies.bulk, connection.shown([canonical_name(bucket, key) for key in page.keys], connection.database))
+        )
         if request.values:
             entries = [b"*2\r\n%b%b" % entry for entry in zip(entries, map(got, page.results), strict=True)]
         pending.fill(b"*2\r\n%b*%d\r\n%b" % (replies.bulk(page.cursor.encode()), len(entries), b"".join(entries)))

@@ -1,0 +1,1 @@
+"""Commands on sorted sets. Read `members` first. `scores` has the parsers and encoders that all of them share."""
