@@ -8,8 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.scripting.sandbox import LuaSandbox, Outcome
-from quorate.api.resp.scripting.scripts import Invocation
+from quorate.api.resp.scripting.sandbox import Invocation, LuaSandbox, Outcome
 from quorate.base import limits, steps
 from quorate.base.errors import CallerError
 from quorate.base.limits import KIB

@@ -10,7 +10,7 @@ from itertools import count
 import pytest
 
 from quorate.api.resp.scripting import sandbox
-from quorate.api.resp.scripting.scripts import Invocation
+from quorate.api.resp.scripting.sandbox import Invocation
 from quorate.base.errors import CallerError
 from tests.unit.isolated_sessions import Clients
 from tests.unit.user_examples import PASSWORD, user

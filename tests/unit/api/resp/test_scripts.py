@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from quorate.api.resp.scripting.sandbox import LuaSandbox
-from quorate.api.resp.scripting.scripts import Invocation
+from quorate.api.resp.scripting.sandbox import Invocation, LuaSandbox
 from quorate.base import limits
 from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.isolated_sessions import Clients

@@ -13,7 +13,8 @@ from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.options import integer_amount
 from quorate.api.resp.pops import until_known
 from quorate.api.resp.scripting.calls import ScriptCalls
-from quorate.api.resp.scripting.scripts import CHANNEL, Invocation, ScriptIsLong, flags_of
+from quorate.api.resp.scripting.sandbox import Invocation
+from quorate.api.resp.scripting.scripts import CHANNEL, ScriptIsLong, flags_of
 from quorate.base.errors import CallerError
 from quorate.data.keys import require_no_conflicts
 from quorate.data.transactions.lookahead import Lookahead

@@ -20,10 +20,9 @@ from math import inf
 from pathlib import Path
 from queue import SimpleQueue
 from time import thread_time
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 from quorate.api.resp import replies
-from quorate.api.resp.scripting.scripts import Commands, Invocation
 from quorate.api.resp.scripting.source import checked_text, with_safe_functions
 from quorate.base.errors import CallerError
 from quorate.base.limits import (
@@ -344,3 +343,27 @@ def _bits(name: bytes, left: float, right: float) -> int:
             one = int.from_bytes(one.to_bytes(4, "little"), "big")
     one &= _MASK
     return one - ((one & 1 << 31) << 1)
+
+
+class Commands(Protocol):
+    """Runs the commands of one run of a script. `resp3` selects the protocol of a reply."""
+
+    def reply_to(self, arguments: list[bytes], resp3: bool) -> bytes: ...
+
+    async def wait_for_reply(self, arguments: list[bytes], resp3: bool) -> bytes:
+        """Run a command like `reply_to`, but let other requests run during a long one."""
+
+    async def pause(self, delay_ms: float = 0) -> None: ...
+
+    def limit_by(self, is_late: Callable[[], bool]) -> None:
+        """Have a long command in `reply_to` fail once `is_late` returns True."""
+
+
+class Invocation(NamedTuple):
+    """The inputs of one call of a script."""
+
+    keys: Sequence[bytes]
+    arguments: Sequence[bytes]
+    resp3: bool
+    random: float
+    """The seed of `math.random`, from 0 to 1. A rerun gets the same seed, and so picks the same keys."""

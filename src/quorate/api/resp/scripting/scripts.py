@@ -10,10 +10,10 @@ it through another. The others compile it only when a client runs it.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final
 
 from quorate.api.resp import replies
+from quorate.api.resp.scripting.sandbox import Commands, Invocation
 from quorate.api.resp.scripting.source import check_size
 from quorate.base import limits
 from quorate.base.errors import CallerError
@@ -32,30 +32,6 @@ _BUSY: Final = Failure("overloaded", "not done: this node is running too many lo
 
 class ScriptIsLong(CallerError):
     """Raised when a script has used up its time."""
-
-
-class Commands(Protocol):
-    """Runs the commands of one run of a script. `resp3` selects the protocol of a reply."""
-
-    def reply_to(self, arguments: list[bytes], resp3: bool) -> bytes: ...
-
-    async def wait_for_reply(self, arguments: list[bytes], resp3: bool) -> bytes:
-        """Run a command like `reply_to`, but let other requests run during a long one."""
-
-    async def pause(self, delay_ms: float = 0) -> None: ...
-
-    def limit_by(self, is_late: Callable[[], bool]) -> None:
-        """Have a long command in `reply_to` fail once `is_late` returns True."""
-
-
-class Invocation(NamedTuple):
-    """The inputs of one call of a script."""
-
-    keys: Sequence[bytes]
-    arguments: Sequence[bytes]
-    resp3: bool
-    random: float
-    """The seed of `math.random`, from 0 to 1. A rerun gets the same seed, and so picks the same keys."""
 
 
 def flags_of(body: bytes) -> list[bytes]:
