@@ -122,7 +122,7 @@ class CommitQueue:
     def _write_now(self) -> None:
         self.flush()
         if self.failed:
-            raise StorageError("the node is fenced after a failure of its disk")
+            raise StorageError("the node is in read-only mode after a failure of its disk")
 
     def queued_between(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes | None]]:
         """The queued writes of data keys with start ≤ key < end, unsorted. A scan of the engine would miss them."""
@@ -181,7 +181,7 @@ class CommitQueue:
                 self._meta = {}
             try:
                 if self.failed:
-                    raise StorageError("the node is fenced after a failure of its disk")
+                    raise StorageError("the node is in read-only mode after a failure of its disk")
                 self._engine.write(batch)
             except StorageError as error:
                 self._queued = {}

@@ -12,16 +12,24 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import key_hash
 from quorate.base.limits import SIBLINGS_MAX
 from quorate.base.ports import Clock
-from quorate.dynamo.quorum.requests import PutResult
+from quorate.dynamo.quorum.requests import PlainPutRequest, PutResult
 from quorate.dynamo.versions.actor import remembers, unobstructed, vouches
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT, context_of, next_counter, update
 from quorate.dynamo.versions.epochs import Epochs
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
-from quorate.dynamo.versions.record import TOMBSTONE, Actor, Context, Record, Sibling, VersionVector, encode_record
+from quorate.dynamo.versions.record import (
+    TOMBSTONE,
+    VALUE,
+    Actor,
+    Context,
+    Record,
+    Sibling,
+    VersionVector,
+    encode_record,
+)
 from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.version_vectors import descends, join
 from quorate.net.messages import NO_PREVIOUS
-from quorate.node.requests import PutRequest
 
 Coordinated = tuple[PutResult, bytes, int, int, bool]
 """A put that is ready to be stored: the client's result, the encoded record, its marker, the digest of the record that
@@ -51,7 +59,7 @@ class NewVersions:
         self._clock = clock
 
     def coordinate(
-        self, key: bytes, found: Previous, request: PutRequest, ttl_ms: int, last_write_wins: bool
+        self, key: bytes, found: Previous, request: PlainPutRequest, ttl_ms: int, last_write_wins: bool
     ) -> Coordinated:
         """Apply `request` to the record that was `found`, without storing anything. `ttl_ms` is the bucket's TTL.
 
@@ -72,8 +80,10 @@ class NewVersions:
         actor, marker = self._actor_of_put(record, marker, replaced)
         counter, now_ms = next_counter(record, replaced, actor), self._clock.wall_ms()
         time = self._hybrid_clock.tick(now_ms, max(here.time, seen.time))
-        kind, expiry_ms = (TOMBSTONE, 0) if request.delete else request.lifetime(ttl_ms, now_ms)
-        value = b"" if request.delete else request.value
+        ttl_ms = ttl_ms if request.ttl_ms < 0 else request.ttl_ms
+        value, kind, expiry_ms = request.value, VALUE, now_ms + ttl_ms if ttl_ms else 0
+        if request.delete:
+            value, kind, expiry_ms = b"", TOMBSTONE, 0
         new = update(record, replaced, Sibling(actor, counter, time, value, request.content_type, kind, expiry_ms))
         limit_siblings(record, new)
         result = PutResult(Context({**replaced, actor: counter}, time, name), len(new.siblings))

@@ -1,4 +1,10 @@
-"""TODO.
+"""TTLs in always-writable buckets, where one replica may extend a TTL while another lets the key expire.
+
+Read `strings` and `operation` first, then `key_epochs` for collections and counters. Invariants:
+
+- A change of a string's TTL creates no version, so it never overwrites a concurrent put or revives a replaced value.
+- If one side of a partition extends a TTL and the other lets the key expire, the key survives. So writes leave expired
+  values in the record while an extension may still arrive (`late_extensions`, `unread`).
 
 Pure modules: `kept_expiry`, `key_epochs`, `late_extensions`, `messages`, `origins`, `strings`, `unread`.
 """

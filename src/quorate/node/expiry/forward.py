@@ -1,7 +1,7 @@
-"""Hands a change of a lifetime to a replica.
+"""Forwards a change of a TTL to a replica, from a region that does not store the key.
 
-A node does so if its region does not store the key: a turn (`node.leases.lease_table`) from there would cost a third
-round trip between regions. A change that may have arrived is not repeated: its first copy could undo a later change.
+Taking the key's lease from that region would cost a third round trip between regions. A change that may have arrived is
+not sent again, because its first copy could undo a later change.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from quorate.node.store import ExpiryRequest, ExpiryResult
 
 
 class ExpiryForward:
-    """Asks the replicas one by one, as long as they are unavailable."""
+    """Sends the change to one replica after another, until one is available."""
 
     reply_kinds: ClassVar[tuple[type, ...]] = (ForwardReply,)
 
@@ -64,7 +64,7 @@ class ExpiryForward:
             return
         result = message.result
         if isinstance(result, PutResult):
-            raise PeerError("the answer to a LifetimeRequest was a PutResult")
+            raise PeerError("the answer to an ExpiryRequest was a PutResult")
         self._node.peers.detector.on_result(member)
         if isinstance(result, GetResult):
             self._finish(ExpiryResult(result.siblings, result.collection))

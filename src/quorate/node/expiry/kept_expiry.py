@@ -1,4 +1,4 @@
-"""What a write that keeps the key's lifetime takes over from the record (`node.expiry.origins`)."""
+"""Finds the expiry that an edit, such as APPEND or SET with KEEPTTL, takes over from the record (`origins`)."""
 
 from __future__ import annotations
 
@@ -14,31 +14,33 @@ from quorate.node.expiry.strings import as_blind, kind_of
 
 class KeptExpiry(NamedTuple):
     origin: Origin = ()
-    """Empty: the value is a new one, and its own origin."""
+    """The write at which the expiry began. Empty if the new value starts its own."""
     changes: int = 0
     expiry_ms: int = -1
-    """As `own_expiry_ms` gives it."""
+    """The expiry that a client has set (0: never), or -1 if the bucket's TTL applies."""
     stamp: Stamp | None = None
 
     def changed(self, time: int, now_ms: int, expiry_ms: int) -> KeptExpiry:
-        """After a change in the event that writes the new value. `time`: the HLC time of that event."""
+        """This expiry after the edit, at the HLC `time`, also changes it to `expiry_ms`."""
         stamp = self.stamp.changed(time) if self.stamp else None
         return self._replace(changes=next_change(self.origin, self.changes, now_ms, expiry_ms), stamp=stamp)
 
     def stamped_origin(self) -> tuple[int, ...]:
-        """As the new value stores it."""
+        """The origin followed by the stamp, as the new sibling stores them."""
         return (*self.origin, *(self.stamp or ()))
 
     def kind(self, expiry_ms: int, own: bool, blind: bool) -> int:
-        """Of a new value that has this expiry."""
+        """The `Sibling.kind` for a new value with this expiry. `own`: a client has set it. `blind`: the write has no
+        context."""
         if not self.origin:
             return as_blind(kind_of(expiry_ms, own)) if blind else kind_of(expiry_ms, own)
         kind = self.changes * EXPIRY_CHANGED + (0 if own else BY_BUCKET)
-        return kind + BLIND if blind and kind else kind  # `as_blind` would count a change.
+        return kind + BLIND if blind and kind else kind  # `as_blind` would count as a change of the expiry.
 
 
 def expiry_to_keep(record: Record, now_ms: int) -> KeptExpiry:
-    """The lifetime that a reader of `record` sees. An expired key keeps its origin: it may be prolonged elsewhere."""
+    """The expiry that a reader of `record` sees. An expired key keeps its origin, because it may be extended
+    elsewhere."""
     found = key_epoch_of(record, now_ms)
     expiry_ms = found.expiry_ms if found.lives and found.own else -1
     if found.siblings and not (found.since or found.elements or found.expiry_ms):

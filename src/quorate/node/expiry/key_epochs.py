@@ -1,24 +1,22 @@
-"""The one lifetime of a key with elements, and the generation that it belongs to.
+"""Decides which elements of a collection or counter are alive: those of the key's current epoch.
 
-A *generation* lasts from the write that creates a key to the end of its lifetime. It consists of the siblings and
-elements that were written in that time. A write after the end begins the next generation, and leaves the old elements
-in the record: the other side of a partition may have extended their lifetime.
+A *key epoch* lasts from the write that creates a key until it expires, and consists of what was written in that time. A
+later write begins the next epoch. It leaves the old elements in the record, because the other side of a partition may
+have extended their TTL.
 
-The record holds *claims* of the form "the generation that began at `since` ends at `expiry_ms`":
-
+The record holds *intervals*, which state that the epoch that began at `since` ends at `expiry_ms`:
 - each string, with its own expiry;
 - the element `EXPIRY`, which commands such as EXPIRE and PERSIST write;
-- the element `LATEST`, in which every write repeats the lifetime that it saw, or renews the bucket's.
+- the element `LATEST`, in which every write repeats the expiry that it saw, or renews the bucket's TTL.
 
-Claims that overlap in time are about the same generation. The longest one of a command counts, and otherwise the
-longest of all. A concurrent string that outlasts the command keeps its lifetime, and if that is the bucket's, later
-writes renew it. Claims merge as siblings and elements do, so all replicas come to the same result.
+Overlapping intervals belong to one epoch. The longest one from a command decides, or without one, the longest of all. A
+concurrent string that outlasts the command keeps its expiry, and later writes renew it if it is the bucket's. Intervals
+merge like all siblings and elements, so replicas agree.
 
-Elements do not show where one expired generation ends and the next begins. So a key that keeps several has
-*boundaries*: further elements `LATEST` that claim a generation of no length. They extend no lifetime, and tell a later
-write where it can cut without splitting a value.
+A key that keeps several expired epochs separates them by *boundaries*: `LATEST` elements with intervals of length zero.
+They show a later write where it can drop an epoch without splitting a value.
 
-Plain strings without elements have no generations: each sibling expires by itself.
+Strings without elements have no epochs: each sibling expires on its own.
 """
 
 from __future__ import annotations
@@ -38,7 +36,7 @@ from quorate.storage.element_types import Element, Elements, Expiry
 _since: Final = attrgetter("since")
 
 
-class _Claim:
+class _Interval:
     __slots__ = ("by_command", "expiry_ms", "is_string", "own", "since", "time")
 
     def __init__(self, since: int, time: int, expiry_ms: int, own: bool, by_command: bool, is_string: bool) -> None:
@@ -49,32 +47,32 @@ class _Claim:
         self.by_command = by_command
         self.is_string = is_string
 
-    def outlasts(self, other: _Claim) -> bool:
+    def outlasts(self, other: _Interval) -> bool:
         if self.expiry_ms == other.expiry_ms:
             return self.own and not other.own
         return not self.expiry_ms or 0 < other.expiry_ms < self.expiry_ms
 
 
 class KeyEpoch:
-    """What lives in a record at one moment."""
+    """The part of a record that is alive at one moment."""
 
     __slots__ = ("elements", "expired", "expiry_ms", "own", "previous", "siblings", "since")
 
     def __init__(self, siblings: list[Sibling], elements: Elements) -> None:
         self.siblings = siblings
-        """The oldest first."""
+        """The live strings, oldest first."""
         self.elements = elements
-        """Of values. Marks are not subtracted yet (`node.crdt.sums`)."""
+        """The live elements that hold values. Observed resets are not yet subtracted (`node.crdt.sums`)."""
         self.expired: Elements = ()
-        """The elements of values of earlier generations."""
+        """The elements with values from earlier epochs."""
         self.since = 0
-        """HLC time of its beginning. Everything earlier has expired."""
+        """The HLC time at which the epoch began. Everything older has expired."""
         self.previous = 0
-        """The beginning of the last generation that has ended, if a claim tells it."""
+        """The HLC time at which the last expired epoch began, or 0 if the record does not show it."""
         self.expiry_ms = 0
-        """Unix milliseconds; 0: never."""
+        """The Unix time at which the epoch ends; 0: never."""
         self.own = False
-        """A command has set the lifetime, so the bucket's `ttl` does not apply."""
+        """True if a command has set the expiry, so that the bucket's TTL does not apply."""
 
     @property
     def lives(self) -> bool:
@@ -82,12 +80,12 @@ class KeyEpoch:
 
 
 def has_generations(elements: Elements) -> bool:
-    """False for elements in the old form (`compat.elements`)."""
+    """False if the elements are in the old form without key epochs (`compat.elements`)."""
     return any(isinstance(element.value, Expiry) for element in expiry_elements(elements))
 
 
 def boundary_at(time: int) -> Expiry:
-    """The value of a boundary. Its element has the same HLC `time`."""
+    """The value of a boundary between two key epochs. Its element must have the same HLC `time`."""
     return Expiry(time, time >> LOGICAL_BITS, False, True)
 
 
@@ -99,28 +97,28 @@ def is_boundary(element: Element) -> bool:
 
 
 def holds_values(record: Record) -> bool:
-    """Is there a value in it, even an expired one?"""
+    """True if `record` holds any value, even an expired one."""
     return has_names(record.elements) or any(sibling.kind != TOMBSTONE for sibling in record.siblings)
 
 
 def lives(record: Record, now_ms: int) -> bool:
-    """Does a reader find a value?"""
+    """True if a get at the Unix time `now_ms` finds a value in `record`."""
     return key_epoch_of(record, now_ms).lives if record.elements else bool(live_siblings(record, now_ms))
 
 
 def has_expired(record: Record, now_ms: int) -> bool:
-    """Does it hold values, of which none lives?"""
+    """True if `record` holds values, and all of them have expired."""
     return not lives(record, now_ms) and holds_values(record)
 
 
 def is_replaced_after(record: Record, time: int) -> bool:
-    """True if a delete, a string or a new generation is later than this HLC time, even beside concurrent members."""
+    """True if a delete, a string or a new key epoch is later than the HLC `time`, even beside concurrent members."""
     begins = [element.value.since for element in expiry_elements(record.elements) if isinstance(element.value, Expiry)]
     return any(one > time for one in begins) or any(sibling.time > time for sibling in record.siblings)
 
 
 def key_epoch_of(record: Record, now_ms: int) -> KeyEpoch:
-    """What readers see at `now_ms`."""
+    """What readers of `record` see at the Unix time `now_ms`."""
     elements = record.elements
     if not has_names(elements):
         return KeyEpoch(live_siblings(record, now_ms), ())
@@ -128,38 +126,38 @@ def key_epoch_of(record: Record, now_ms: int) -> KeyEpoch:
     for element in heads:
         if isinstance(element.value, Expiry):
             return claimed(live_siblings(record, 0), heads, value_elements(elements), now_ms)
-    return _without_generations(record, now_ms)
+    return _without_key_epochs(record, now_ms)
 
 
 def claimed(siblings: list[Sibling], heads: Elements, values: Elements, now_ms: int) -> KeyEpoch:
-    """The generation that strings and the elements `LATEST` and `EXPIRY` (`heads`) claim, with what lives of
-    `values`."""
+    """The current key epoch with its live `values`, decided from the strings and the elements `LATEST` and `EXPIRY`
+    (`heads`)."""
     found = KeyEpoch(siblings, values)
     only = None if siblings else _undisputed(heads)
     if only is not None and not 0 < (expiry_ms := only.expiry_ms) <= now_ms:
         found.since, found.expiry_ms, found.own = only.since, expiry_ms, only.own or heads[0].name == EXPIRY
         return found
-    claims = [_claim_of(element, heads) for element in heads]
+    intervals = [_interval_of(element, heads) for element in heads]
     for one in siblings:
         own = own_expiry_ms(one.kind, one.expiry_ms) >= 0
-        claims.append(_Claim(one.time, one.time, one.expiry_ms, own, own, True))
-    if len(claims) > 1:
-        claims.sort(key=_since)
+        intervals.append(_Interval(one.time, one.time, one.expiry_ms, own, own, True))
+    if len(intervals) > 1:
+        intervals.sort(key=_since)
     any_ended = False
-    while claims:
-        found.since = max(found.since, claims[0].since)
+    while intervals:
+        found.since = max(found.since, intervals[0].since)
         count = 1
-        expiry_ms, own, end = _decide(claims[:1])
-        while count < len(claims) and (not expiry_ms or claims[count].since < max(end, found.since + 1)):
+        expiry_ms, own, end = _decide(intervals[:1])
+        while count < len(intervals) and (not expiry_ms or intervals[count].since < max(end, found.since + 1)):
             count += 1
-            expiry_ms, own, end = _decide(claims[:count])
-        # If a later generation has begun, its writer saw this one end, whatever this node's clock shows.
-        if not expiry_ms or (expiry_ms > now_ms and count == len(claims)):
+            expiry_ms, own, end = _decide(intervals[:count])
+        # If a later epoch has begun, its writer saw this one end, whatever this node's clock shows.
+        if not expiry_ms or (expiry_ms > now_ms and count == len(intervals)):
             found.expiry_ms, found.own = expiry_ms, own
             break
         any_ended = True
         found.previous, found.since = found.since, max(found.since, end)
-        claims = [claim for claim in claims if claim.time >= found.since]
+        intervals = [interval for interval in intervals if interval.time >= found.since]
     since = found.since
     if siblings:
         found.siblings = [one for one in siblings if one.time >= since]
@@ -170,7 +168,8 @@ def claimed(siblings: list[Sibling], heads: Elements, values: Elements, now_ms: 
 
 
 def _undisputed(heads: Elements) -> Expiry | None:
-    """The claim of a usual collection: the only one, or that of a command on the same generation."""
+    """The fast path for usual collections: their only interval, or a command's interval for the same epoch. Otherwise
+    None."""
     last = heads[-1].value if heads else None
     if not isinstance(last, Expiry) or last.keeps_expired:
         return None
@@ -182,42 +181,46 @@ def _undisputed(heads: Elements) -> Expiry | None:
     return last if last.own and first.since == last.since and not first.keeps_expired else None
 
 
-def _claim_of(element: Element, heads: Elements) -> _Claim:
+def _interval_of(element: Element, heads: Elements) -> _Interval:
     value = element.value
     if isinstance(value, Expiry):
-        return _Claim(value.since, element.time, value.expiry_ms, value.own, element.name == EXPIRY, False)
+        return _Interval(value.since, element.time, value.expiry_ms, value.own, element.name == EXPIRY, False)
     if isinstance(value, int):
-        return _Claim(0, element.time, abs(value), value >= 0, value >= 0, False)
-    return _Claim(0, element.time, shared_lifetime(heads)[0], False, False, False)
+        return _Interval(0, element.time, abs(value), value >= 0, value >= 0, False)
+    return _Interval(0, element.time, shared_lifetime(heads)[0], False, False, False)
 
 
-def _decide(claims: list[_Claim]) -> tuple[int, bool, int]:
-    """The expiry of one generation, whether it is the key's own, and the HLC time at which the generation ends."""
+def _decide(intervals: list[_Interval]) -> tuple[int, bool, int]:
+    """The expiry of one key epoch, whether a command has set it, and the HLC time at which the epoch ends."""
     by_command = False
-    for claim in claims:
-        by_command = by_command or claim.by_command
-    longest: _Claim | None = None
-    for claim in claims:
-        # A command changes the strings that it sees. Another string is concurrent, and does not expire early for it.
-        if (claim.by_command or claim.is_string or not by_command) and (longest is None or claim.outlasts(longest)):
-            longest = claim
+    for interval in intervals:
+        by_command = by_command or interval.by_command
+    longest: _Interval | None = None
+    for interval in intervals:
+        # A command changes the strings that it sees. Any other string is concurrent, and must not expire early.
+        if (interval.by_command or interval.is_string or not by_command) and (
+            longest is None or interval.outlasts(longest)
+        ):
+            longest = interval
     assert longest is not None
-    if by_command and not longest.own:  # That string has the bucket's `ttl`, which later writes renew.
-        for claim in claims:
-            if not claim.own and claim.outlasts(longest):
-                longest = claim
+    if by_command and not longest.own:  # The longest is a string with the bucket's TTL, which later writes renew.
+        for interval in intervals:
+            if not interval.own and interval.outlasts(longest):
+                longest = interval
     expiry_ms, own = longest.expiry_ms, longest.own
     if not expiry_ms:
         return 0, own, 0
     end = expiry_ms << LOGICAL_BITS
-    for claim in claims:
-        if claim.expiry_ms == expiry_ms:  # A write that knew the lifetime is within it, even if its clock is ahead.
-            end = max(end, claim.time + 1)
+    for interval in intervals:
+        # A write that knew this expiry belongs to the epoch, even if its clock was ahead.
+        if interval.expiry_ms == expiry_ms:
+            end = max(end, interval.time + 1)
     return expiry_ms, own, end
 
 
-def _without_generations(record: Record, now_ms: int) -> KeyEpoch:
-    """A record in the form of `compat.elements` has one lifetime for all elements, and one for each string."""
+def _without_key_epochs(record: Record, now_ms: int) -> KeyEpoch:
+    """The live part of a record in the old form (`compat.elements`): one expiry for all elements, and one per
+    string."""
     found = KeyEpoch(live_siblings(record, now_ms), value_elements(record.elements))
     expiry_ms, own = shared_lifetime(record.elements)
     if not own and counts_on_permanent_string(found.siblings, found.elements):

@@ -1,7 +1,7 @@
-"""Which expired values a write must keep, because an extension of their lifetime may still arrive.
+"""Decides which expired values a write must keep, because an extension of their TTL may still arrive.
 
-That holds for a value that has just expired, and for one that the key held when contact with a replica was lost. A key
-that runs out of room drops the strings whose extension would have arrived with the hints. If that is not enough, the
+These are values that have only just expired, and values that the key held when contact with a replica was lost. A key
+that runs out of room drops the strings whose extensions would have arrived with the hints. If that is not enough, the
 write is refused.
 """
 
@@ -20,19 +20,19 @@ from quorate.node.versions.write_rules import NOTICED_WITHIN_MS, SUPERSEDED_KEPT
 from quorate.storage.element_types import Element, Elements
 
 BOUNDARIES_MAX: Final = 16
-"""Of recent generations. They are spread over `Rules.under_way_ms`, and generations go with their boundary."""
+"""The most boundaries between recent key epochs. They are spread over `Rules.under_way_ms`."""
 ALL_BOUNDARIES_MAX: Final = 64
-"""With those of the generations that stay for lost contacts. Every read has to sort them."""
+"""The most boundaries in a record, including those kept for unreachable replicas. Every read must sort them."""
 
 _SKEW_MS: Final = 500
-"""A value whose time is this much later than a loss may be older, if its writer's clock is ahead."""
+"""A value with a time up to this long after a loss of contact may really be older, if its writer's clock was ahead."""
 _NO_ROOM: Final = (
     "this key keeps too many expired values that another region or an unreachable replica may have prolonged; "
-    "try again later, give it a longer lifetime, or replace it with SET or DEL"
+    "try again later, give it a longer TTL, or replace it with SET or DEL"
 )
 
 Periods = list[tuple[int, int]]
-"""In Unix milliseconds. A replica that was cut off may know what the key held during them."""
+"""Ranges of Unix milliseconds. An unreachable replica may know the values that the key held during them."""
 
 
 def _periods(rules: Rules) -> Periods:
@@ -46,7 +46,7 @@ def _periods_before_handoff(rules: Rules) -> Periods:
 
 
 def _overlaps(begin: int, end: int, periods: Periods) -> bool:
-    """`begin` and `end` are HLC times."""
+    """True if the range between the HLC times `begin` and `end` overlaps one of `periods`."""
     return any(begin >> LOGICAL_BITS <= last_ms and first_ms < end >> LOGICAL_BITS for first_ms, last_ms in periods)
 
 
@@ -55,13 +55,13 @@ def _has_expired(one: Sibling, now_ms: int) -> bool:
 
 
 def _may_live_elsewhere(record: Record, now_ms: int, rules: Rules, periods: Periods) -> list[Sibling]:
-    """The expired strings that another replica may have prolonged."""
+    """The expired strings whose TTL another replica may have extended."""
     times = [*sorted([one.time for one in record.siblings]), now_ms << LOGICAL_BITS]
     found = []
     for one in record.siblings:
         if _has_expired(one, now_ms):
             held_until = times[bisect_left(times, one.expiry_ms << LOGICAL_BITS, hi=len(times) - 1)]
-            # Writes of elements renew a bucket's `ttl` without changing the string.
+            # Writes of elements renew the bucket's TTL without changing the string.
             ended_ms = held_until >> LOGICAL_BITS if has_names(record.elements) else one.expiry_ms
             is_recent = rules.has_other_regions and now_ms < ended_ms + SUPERSEDED_KEPT_MS
             if is_recent or _overlaps(one.time, held_until, periods):
@@ -70,7 +70,7 @@ def _may_live_elsewhere(record: Record, now_ms: int, rules: Rules, periods: Peri
 
 
 def spared_strings(record: Record, now_ms: int, rules: Rules) -> list[Sibling]:
-    """The expired strings that stay as siblings of an edit, or of a write with the context of a read."""
+    """The expired strings that must stay as siblings after an edit, or after a put with the context of a read."""
     if rules.last_write_wins or not (rules.apart_since_ms or rules.has_other_regions) or has_names(record.elements):
         return []
     if not any(_has_expired(one, now_ms) for one in record.siblings):
@@ -79,9 +79,10 @@ def spared_strings(record: Record, now_ms: int, rules: Rules) -> list[Sibling]:
 
 
 def with_room(strings: list[Sibling], record: Record, new_bytes: int, now_ms: int, rules: Rules) -> list[Sibling]:
-    """Those of the record's `strings` that stay beside a new value of `new_bytes`. Raises `CallerError`."""
+    """Those of `strings` that can stay beside a new value of `new_bytes`. Raises `CallerError` if too many must
+    stay."""
     expired = [one for one in strings if _has_expired(one, now_ms)]
-    # Half of the room is for a coordinator that restarts, and can drop nothing at first.
+    # Keep half of the room free: a coordinator that has just restarted cannot drop any of them.
     if _share_of_room(expired, new_bytes) <= 0.5:
         return strings
     awaited = _may_live_elsewhere(record, now_ms, rules, _periods_before_handoff(rules))
@@ -97,14 +98,16 @@ def _share_of_room(expired: list[Sibling], new_bytes: int) -> float:
 
 
 def require_room_for_elements(expired: Elements) -> None:
-    """Members go into pages, so the limits of a collection apply to them. Raises `CallerError`."""
+    """Raise `CallerError` for too many expired counter shards or HyperLogLogs. Members are paged, and have their own
+    limits."""
     sums, sketches = elements_of_type(expired, COUNTER), elements_of_type(expired, HYPERLOGLOG)
     if len(sums) > EXPIRED_SUMS_MAX or len(sketches) > EXPIRED_SKETCHES_MAX:
         raise CallerError(_NO_ROOM)
 
 
 def first_gap(boundaries: list[int], rules: Rules) -> tuple[int, int]:
-    """The first stretch between these HLC times whose generations no cut-off replica can know; (0, 0): none."""
+    """The first range between `boundaries` (HLC times) that no unreachable replica can know, or (0, 0) if there is
+    none."""
     gap, periods = (0, 0), _periods(rules)
     for begin, end in pairwise(boundaries):
         if not _overlaps(begin, end, periods):
@@ -115,7 +118,8 @@ def first_gap(boundaries: list[int], rules: Rules) -> tuple[int, int]:
 
 
 def thinned(boundaries: list[Element]) -> list[Element]:
-    """Without a boundary, two generations stay or go together. The shortest are joined first, and never recent ones."""
+    """At most `ALL_BOUNDARIES_MAX` of `boundaries`. It joins the shortest key epochs first, and never the recent
+    ones."""
     kept = list(boundaries)
     while len(kept) > ALL_BOUNDARIES_MAX:
         del kept[min(range(1, len(kept) - BOUNDARIES_MAX), key=lambda at: kept[at + 1].time - kept[at - 1].time)]

@@ -8,7 +8,7 @@ from quorate.node.store import ExpiryRequest
 
 
 class ForwardExpiry(PeerRequest, frozen=True, tag=223):
-    """From a region that does not store the key. A `GetResult` has the values as they were."""
+    """Asks a replica to change a TTL for another region. The reply's `GetResult` has the values before the change."""
 
     request: ExpiryRequest
 

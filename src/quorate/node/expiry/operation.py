@@ -1,17 +1,13 @@
-"""One change of a key's lifetime: read what R replicas hold, change when it expires, write it to W of them.
+"""Changes a key's TTL: read R replicas, change the expiry in the merged record, and write that to W replicas.
 
-Three parts that exist already: a get, `change_expiry` of the records' algebra, and the sending of a record. Since no
-version is made, what a client puts between the read and the write stands afterwards on every replica, whichever of the
-two arrives first.
+This creates no version, so a put between the read and the write survives on every replica. It needs no actor either, so
+any node in one of the key's regions can do it. The node holds the key's lease, so that a concurrent move of the key
+either copies the new TTL or has finished.
 
-Any node in a region of the key does this itself, because it needs no actor. One that is no replica keeps no copy. The
-node holds a turn (`node.leases.lease_table`), so a move of the key copies the new lifetime, or is over.
+A key with elements gets its TTL through a write at its coordinator, and the reply comes from that write.
 
-A key with elements gets its lifetime in an event at its coordinator, and may hold another value by then. The reply
-therefore comes from that event, not from the read.
-
-Rejected: putting the value again with another expiry, which overwrites what was put meanwhile; a change that each
-replica applies to what it holds, which a replica that lags applies to another value.
+Rejected: putting the value again with another expiry, which overwrites concurrent puts; letting each replica apply the
+change, because a lagging replica would apply it to another value.
 """
 
 from __future__ import annotations
@@ -47,20 +43,20 @@ if TYPE_CHECKING:
 
 ExpiryReply = Callable[[ExpiryResult | Failure], None]
 
-TOO_LATE: Final = "the ring changed while the lifetime was being changed, and no time was left to begin again"
+TOO_LATE: Final = "the ring changed while the TTL was being changed, and no time was left to begin again"
 
 
 class ExpiryOperation:
-    """A change in flight. The read and the write in it are requests of their own, with what is left of the time."""
+    """One change of a TTL. Its read and its write are separate requests that share the timeout."""
 
-    __slots__ = ("_ends_ms", "_node", "_on_result", "_request", "_result", "_turn")
+    __slots__ = ("_ends_ms", "_lease", "_node", "_on_result", "_request", "_result")
 
     def __init__(self, node: Router, request: ExpiryRequest, timeout_ms: int, reply: ExpiryReply) -> None:
         self._node = node
         self._request = request
         self._ends_ms = node.ports.clock.monotonic_ms() + timeout_ms
         self._on_result = reply
-        self._turn: QuorumLease | None = None
+        self._lease: QuorumLease | None = None
         self._result = ExpiryResult([])
 
     def start(self) -> None:
@@ -73,25 +69,26 @@ class ExpiryOperation:
             node.change_expiry(replace(request, timeout_ms=self._left_ms()), self._reply)
             return
         if node.view.is_near(placement.replicas[0]):
-            self._turn = QuorumLease(node, key, EXPIRE)
-            self._turn.take(self._left_ms(), lambda: self._read(key))
+            self._lease = QuorumLease(node, key, EXPIRE)
+            self._lease.take(self._left_ms(), lambda: self._read(key))
         else:
             ExpiryForward(node, request, placement.replicas, self._reply).start(self._left_ms())
 
     def _read(self, key: bytes) -> None:
-        node, turn = self._node, self._turn
-        if turn is not None and turn.refusal is not None:
-            self._reply(node.load.put_failed(turn.refusal))
+        node, lease = self._node, self._lease
+        if lease is not None and lease.refusal is not None:
+            self._reply(node.load.put_failed(lease.refusal))
             return
         bucket = node.view.bucket_of(key)
-        if bucket.serialised or node.view.is_retired(key):  # Since it began to wait.
+        # The bucket has changed while this request waited for the lease.
+        if bucket.serialised or node.view.is_retired(key):
             self._release()
             node.change_expiry(replace(self._request, timeout_ms=self._left_ms()), self._on_result)
             return
         placement = bucket.placement_of(key)
-        # A node without a replica only knows what it keeps for others.
+        # A node that is not a replica has only hints, so its own answer does not count.
         r = bucket.properties.r_before_write + (not placement.coordinates)
-        if turn is not None and turn.agreed_digest(r) != NO_PREVIOUS:
+        if lease is not None and lease.agreed_digest(r) != NO_PREVIOUS:
             r = 1
         get = GetOperation(node, bucket, placement, key, r, self._left_ms())
         get.needed_for_absence = min(r, bucket.properties.r_before_write)
@@ -115,7 +112,7 @@ class ExpiryOperation:
             self._reply(node.lacks_replica(placement))
             return
         if not get.merged or node.view.version != get.version:
-            # The ring has moved on: what was read under the older one says where nothing belongs any more.
+            # The ring has changed since the read, and the key may have other replicas now.
             if self._left_ms() > 1:
                 self.start()
             else:
@@ -138,16 +135,16 @@ class ExpiryOperation:
         self._write(bucket, placement, key, encode_record(changed), put_result)
 
     def _change_elements(self) -> None:
-        """A key with elements gets its lifetime in one event."""
+        """Change the TTL of a key with elements, through a write of the element `EXPIRY`."""
         request = self._request
-        self._release()  # The key's coordinator takes a turn of its own for this write.
+        self._release()  # The key's coordinator takes its own lease for this write.
         action = GET_AND_EXPIRE if request.strings_only else SWAP_EXPIRY
         change = Change(action, EXPIRY, request.expiry_ms, IF_KEY_PRESENT)
 
         def on_changed(result: PutResult | Failure) -> None:
             if isinstance(result, Failure):
                 self._reply(result)
-            elif result.outcomes == (None,):  # The key is gone by now.
+            elif result.outcomes == (None,):  # The key no longer exists.
                 self._reply(ExpiryResult([]))
             else:
                 self._reply(_as_found(self._result, result))
@@ -166,7 +163,7 @@ class ExpiryOperation:
         plan = plan_record(node.peers, placement, strict, kept)
         lacking = plan.lacks(bucket.needed(bucket.w, placement))
         if lacking > 0:
-            message = f"a change of the lifetime needs {bucket.w} nodes and {bucket.w - lacking} can be reached"
+            message = f"a change of the TTL needs {bucket.w} nodes and {bucket.w - lacking} can be reached"
             self._reply(node.load.put_failed(node.peers.failure("unavailable", message, plan.unusable)))
             return
         operation = PutOperation(
@@ -195,26 +192,26 @@ class ExpiryOperation:
             operation.refuse(Failure("unavailable", f"this node's disk failed: {error}"))
 
     def _on_written(self, result: PutResult | Failure) -> None:
-        if isinstance(result, Failure) or self._turn is None:
+        if isinstance(result, Failure) or self._lease is None:
             self._reply(result if isinstance(result, Failure) else self._result)
         else:
-            self._turn.end(self._left_ms(), lambda lasted: self._reply(self._result if lasted else OVERTAKEN))
+            self._lease.end(self._left_ms(), lambda lasted: self._reply(self._result if lasted else OVERTAKEN))
 
     def _reply(self, result: ExpiryResult | Failure) -> None:
         self._release()
         self._on_result(result)
 
     def _release(self) -> None:
-        if self._turn is not None:
-            self._turn.release()
+        if self._lease is not None:
+            self._lease.release()
 
     def _left_ms(self) -> int:
         return max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms()))
 
 
 def _as_found(read: ExpiryResult, written: PutResult) -> ExpiryResult:
-    """`read`, with the value or the lifetime that the write has found."""
-    if written.before is not None:  # The bucket has got `conflicts=none` since the read.
+    """`read`, updated with the value or the expiry that the write has found."""
+    if written.before is not None:  # The bucket has changed to `conflicts=none` since the read.
         return ExpiryResult(written.before.siblings, written.before.collection)
     (found,) = written.outcomes
     if isinstance(found, bytes):

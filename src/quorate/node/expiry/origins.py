@@ -1,23 +1,19 @@
-"""How a change of a lifetime reaches the values that were written to keep that lifetime.
+"""Carries a change of a TTL over to concurrent edits of the value.
 
-APPEND and SET with KEEPTTL replace a value, and a concurrent EXPIRE changes only the value that it has read. A merge
-would drop the change together with that value. So the new value names its *origin*: the put, or the generation of
-elements (`node.expiry.key_epochs`), that the lifetime began with. It also continues the count of changes in its `kind`.
-A merge then gives it the latest lifetime that either record has for its origin (`node.expiry.kept_expiry` makes such
-values).
+APPEND and SET with KEEPTTL replace a value, while a concurrent EXPIRE changes only the value that it has read. A merge
+would drop that change with the old value. So an edit names its *origin*: the put, or the key epoch, at which its expiry
+began. It also continues the count of changes in its `kind`. A merge then gives it the latest expiry that either record
+has for that origin. A value that was written after an expiry had passed does not get it.
 
-A value that was written after a lifetime had ended does not get it, just as a write survives a concurrent delete.
+A third write may replace the changed value before it meets the edit. The change may still have reached the edit on
+another replica, and the next change must beat it, although its count is unknown. So an edit has a `Stamp`, in which a
+merge notes that the origin was replaced. From then on, changes of the edit beat changes of earlier values, whatever
+their counts.
 
-If a third write has replaced the changed value before the two meet, the change is gone with it. It may have reached the
-edit on another replica, and the next change must still beat it, although its count is unknown. So an edit has a
-`Stamp`. A merge notes there that the other record has replaced the origin. From then on, changes of the edit beat
-changes of the values before it, whatever their counts.
+Replicas converge, because a merge only raises a stamp, and with equal stamps only raises the expiry (`_rank`).
 
-Replicas converge, because a merge only raises a stamp, and with the same stamp only raises the lifetime (`_rank`).
-
-Rejected: an element for the lifetime of every string (each get would pay for it); changing lifetimes at the key's
-coordinator (it does not help across a partition); the dropped count in the value that replaces it (each put would pay
-for it); a count above all that could have been dropped (it would beat a longer lifetime that is concurrent).
+Rejected: an expiry element for every string (each get would pay); changing TTLs at the key's coordinator (no help in a
+partition); a count above all that may have been dropped (it would beat a longer concurrent TTL).
 """
 
 from __future__ import annotations
@@ -43,37 +39,37 @@ from quorate.node.crdt.elements import EXPIRY, elements_of, expiry_elements, lat
 from quorate.storage.element_types import Expiry
 
 Origin = tuple[int, ...]
-"""The actor and the last counter of a put, or 0 and the HLC time at which a generation of elements began."""
+"""The actor and last counter of a put, or 0 and the HLC time at which a key epoch began."""
 
 _CHANGES_MAX: Final = KIND_MAX // EXPIRY_CHANGED - 1
 _PER_MS: Final = 1_024
-"""Elements do not count the changes of their lifetime, so the time of a change serves as its count, in these units."""
+"""Elements do not count the changes of their expiry. The time of a change serves as its count, at this many per ms."""
 _NEVER_MS: Final = 1 << 43
-"""Stands for no expiry in a count. Later expiries count as the millisecond before."""
+"""Represents "never" in a count. Expiries beyond it count as one millisecond earlier."""
 
 
 class Stamp(NamedTuple):
-    """Stored after the origin of an edit. Both fields are HLC times of values, not of changes."""
+    """Orders the changes of an edit's expiry. Both fields are HLC times of values, not of changes."""
 
     changed_on: int = 0
-    """The latest edit that had its lifetime changed; 0: none."""
+    """The time of the latest edit whose expiry was changed; 0: none."""
     floor: int = 0
-    """Changes of earlier values than this may have been dropped; 0: none can have been."""
+    """Changes to values older than this time may have been dropped; 0: none was."""
 
     def changed(self, time: int) -> Stamp:
-        """After a change of the edit with this time."""
+        """The stamp after a change of the expiry of the edit that was written at `time`."""
         return Stamp(max(self.changed_on, time), self.floor)
 
 
 class Version(NamedTuple):
-    """One version of the lifetime of an origin."""
+    """The expiry that one sibling or element states for an origin."""
 
     origin: Origin
     changes: int
     own: bool
     expiry_ms: int
     written_ms: int
-    """Of the value that has it."""
+    """The Unix time at which the value with this expiry was written."""
     dot: Dot
     stamp: Stamp | None = None
 
@@ -87,21 +83,21 @@ def stamp_of(value: Sibling) -> Stamp | None:
 
 
 def stamp_to_write(value: Sibling) -> Stamp | None:
-    """The stamp of an edit. One that was stored without a stamp gets the most cautious one."""
+    """The stamp of an edit, or None for another value. An edit stored without a stamp gets the most cautious one."""
     return stamp_of(value) or (Stamp(0, value.time) if value.origin else None)
 
 
 def may_get_earlier_change(value: Sibling) -> bool:
-    """True if another replica may hold a change that was dropped here, and that beats the lifetime of `value`."""
+    """True if another replica may hold a change that was dropped here, and that beats the expiry of `value`."""
     stamp = stamp_to_write(value)
     return stamp is not None and stamp.changed_on < stamp.floor
 
 
 def next_change(origin: Origin, changes: int, now_ms: int, expiry_ms: int) -> int:
-    """The count of a lifetime after one more change.
+    """The count of changes after one more, to `expiry_ms` (0: never).
 
-    The count jumps to at least the new `expiry_ms` (0: never). So of two sides that prolong a value,
-    the one with the later expiry wins, however often the other has done so.
+    The count jumps to at least the new expiry. So if both sides of a partition extend a TTL, the later expiry wins,
+    however often the other side has changed it.
     """
     counts_by_time = bool(origin) and not origin[0]
     ends_ms = min(expiry_ms, _NEVER_MS - 1) if expiry_ms else _NEVER_MS
@@ -112,11 +108,11 @@ def next_change(origin: Origin, changes: int, now_ms: int, expiry_ms: int) -> in
 def versions_in(record: Record) -> Iterator[Version]:
     yield from (_version_of(one) for one in record.siblings if one.kind != TOMBSTONE)
     for element in elements_of(record.elements, EXPIRY):
-        if isinstance(lifetime := element.value, Expiry):
+        if isinstance(expiry := element.value, Expiry):
             time_ms, logical = divmod(element.time, 1 << LOGICAL_BITS)
             changes = min(time_ms * _PER_MS + min(logical, _PER_MS - 1), _CHANGES_MAX)
-            since = lifetime.since
-            yield Version((0, since), changes, True, lifetime.expiry_ms, since >> LOGICAL_BITS, element.dot)
+            since = expiry.since
+            yield Version((0, since), changes, True, expiry.expiry_ms, since >> LOGICAL_BITS, element.dot)
 
 
 def _version_of(value: Sibling) -> Version:
@@ -127,7 +123,7 @@ def _version_of(value: Sibling) -> Version:
 
 
 def with_latest_expiries(siblings: list[Sibling], left: Record, right: Record) -> list[Sibling]:
-    """`siblings`, which stand after a merge of both records, with the latest lifetimes of their origins."""
+    """The `siblings` that survive a merge of `left` and `right`, each with the latest expiry of its origin."""
     versions = [version for record in (left, right) for version in versions_in(record)]
     return [_with_latest(one, versions, left, right) if one.origin else one for one in siblings]
 
@@ -141,7 +137,7 @@ def _with_latest(value: Sibling, versions: list[Version], left: Record, right: R
     floor = min(max(floors, default=0), value.time)
     rivals = [present, *[one for one in related if one.own and _applies(one, present)]]
     latest = max(rivals, key=lambda one: _rank(one, min(_changed_on(one, value), floor)))
-    # The winner takes the losers' place: a higher floor must not bring back what one of them had replaced.
+    # Note the latest change of all rivals, so that a higher floor cannot bring back what one of them had replaced.
     if floors and (stamp := Stamp(max([_changed_on(one, value) for one in rivals]), floor)) != present.stamp:
         value = value.with_origin(present.origin, stamp)
     if latest is present:
@@ -150,7 +146,7 @@ def _with_latest(value: Sibling, versions: list[Version], left: Record, right: R
 
 
 def _has_replaced(record: Record, origin: Origin, other: Record) -> bool:
-    """True if `record` has replaced all values of this origin, and `other` has not seen all of its writes."""
+    """True if `record` has replaced all values of this origin, and has writes that `other` has not seen."""
     if descends(other.clock, record.clock) or any(one.origin == origin for one in versions_in(record)):
         return False
     actor, began = origin[0], origin[-1]
@@ -165,20 +161,22 @@ def _has_replaced(record: Record, origin: Origin, other: Record) -> bool:
 
 
 def _applies(version: Version, to: Version) -> bool:
-    """Not if one of two values was written after the other had expired."""
+    """True if `version` can override `to`. It cannot if one of their values was written after the other had expired."""
     apart = 0 < version.expiry_ms <= to.written_ms or 0 < to.expiry_ms <= version.written_ms
     return version.dot == to.dot or not apart
 
 
 def _changed_on(version: Version, value: Sibling) -> int:
-    """As `value` stores it. A concurrent edit may be later than `value`, and still have been dropped with its change.
+    """The `Stamp.changed_on` of `version`, as `value` would store it.
 
-    So its change counts as an earlier value's, unless it was made after the replacement was noted.
+    A concurrent edit may be later than `value`, and still have been dropped. So its change counts as one to an earlier
+    value, unless it was made after the floor was set.
     """
     changed_on, floor = version.stamp or Stamp()
     return changed_on if version.dot == value.dot or 0 < floor <= changed_on else min(changed_on, value.time - 1)
 
 
 def _rank(version: Version, changed_on: int) -> tuple[int, ...]:
-    """With the same count, the bucket's lifetime is the later: it began after the key's own had ended."""
+    """Orders the expiries of one origin. With equal counts the bucket's wins: it began after the key's own had
+    passed."""
     return changed_on, version.changes, not version.own, not version.expiry_ms, version.expiry_ms

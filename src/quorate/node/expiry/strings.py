@@ -1,4 +1,7 @@
-"""Changes the expiry of strings."""
+"""Changes the expiry of a string in place, without a new version.
+
+Each change raises `Sibling.kind`, so a merge of two copies of the sibling keeps the later change.
+"""
 
 from __future__ import annotations
 
@@ -19,10 +22,8 @@ from quorate.node.expiry.origins import may_get_earlier_change, next_change, sta
 
 
 def change_expiry(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: bool) -> Record:
-    """`record` with all values that live at `now_ms` expiring at `expiry_ms` (Unix milliseconds; 0: never).
-
-    The same object if there is nothing to change.
-    """
+    """`record` with all values that are live at `now_ms` expiring at `expiry_ms` (0: never). The same object if none
+    changes."""
     siblings = [
         with_own_expiry(sibling, expiry_ms, now_ms)
         if is_live(sibling, now_ms) and (expiry_ms or bucket_has_ttl or not _is_permanent(sibling))
@@ -33,25 +34,25 @@ def change_expiry(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: b
 
 
 def _is_permanent(value: Sibling) -> bool:
-    """Has a command made it so, and is there no later change that it may yet get?"""
+    """True if a client has made `value` permanent, and no change from another replica can still override that."""
     return not (may_get_earlier_change(value) or own_expiry_ms(value.kind, value.expiry_ms))
 
 
 def kind_of(expiry_ms: int, own: bool) -> int:
-    """The `kind` of a new value, from which `own_expiry_ms` can tell where its lifetime comes from."""
+    """The `Sibling.kind` of a new value. `own`: a client has set its expiry, rather than the bucket's TTL."""
     if own:
         return VALUE if expiry_ms else EXPIRY_CHANGED
     return BY_BUCKET
 
 
 def as_blind(kind: int) -> int:
-    """The `kind` of a new value, marked as written without a context."""
+    """The `kind` of a new value, flagged as written without a context."""
     return (kind or EXPIRY_CHANGED) + BLIND
 
 
 def with_own_expiry(sibling: Sibling, expiry_ms: int, now_ms: int) -> Sibling:
-    """The same event with an expiry that a command has set, which wins over the one that it had."""
-    if expiry_ms:  # `grace` counts from the expiry, so it goes back only as far as a slow clock needs.
+    """`sibling` with an expiry that a client has set. In a merge, this copy wins over the old one."""
+    if expiry_ms:  # The grace period counts from the expiry, so backdate it only as far as a slow clock needs.
         expiry_ms = max(expiry_ms, now_ms - CLOCK_SKEW_MAX_MS)
     changes = sibling.kind // EXPIRY_CHANGED
     if stamp := stamp_to_write(sibling):
@@ -61,7 +62,7 @@ def with_own_expiry(sibling: Sibling, expiry_ms: int, now_ms: int) -> Sibling:
 
 
 def with_bucket_expiry(sibling: Sibling, expiry_ms: int) -> Sibling:
-    """The same event with an expiry from the bucket's `ttl`. A change by a command wins over it."""
+    """`sibling` with an expiry from the bucket's TTL. In a merge, any change by a client wins over it."""
     below_next_change = (sibling.kind // EXPIRY_CHANGED + 1) * EXPIRY_CHANGED - BY_BUCKET + (sibling.kind & BLIND)
     return _with_expiry(sibling, min(sibling.kind + BY_BUCKET, below_next_change), expiry_ms)
 

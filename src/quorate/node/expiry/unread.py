@@ -1,10 +1,9 @@
-"""Expired values that a reader has not seen, and that another region or the other side of a partition may have
-prolonged. A write with the reader's context must not replace them.
+"""Keeps a put with a context from replacing expired values that its reader was not shown.
 
-For plain strings, the context names their actors (`Context.unread`), and the write lowers its clock below them, as for
-any unseen sibling. That does not work for elements, because their actors have also written the elements that live. So
-the context says when the generation that was read began (`Context.since`). The write keeps everything older, behind a
-boundary.
+Another region, or the other side of a partition, may have extended their TTL. For strings, the context names their
+actors (`Context.unread`), and the put lowers its clock below them. That cannot work for elements, whose actors have
+also written live elements. So the context says when the key epoch that was read began (`Context.since`), and the put
+keeps everything older, behind a boundary.
 """
 
 from __future__ import annotations
@@ -36,7 +35,8 @@ from quorate.storage.element_types import Element, Elements, Expiry
 
 
 def context_without_unread(context: Context, record: Record, now_ms: int, rules: Rules) -> Context:
-    """`context` is that of a read of `record` at `now_ms`."""
+    """The `context` of a read of `record` at `now_ms`, changed so that a put leaves expired values that may live
+    elsewhere."""
     if not has_names(record.elements):
         unread = spared_strings(record, now_ms, rules)
         if not unread:
@@ -45,7 +45,8 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
         context, end = _showing(context, read), max([one.time for one in unread]) + 1
         is_last = all(one.counter == record.clock[one.actor] for one in unread)
         if not is_last and all(one.time >= end or one.kind == TOMBSTONE for one in read):
-            return replace(context, time=max(context.time, end), since=end)  # Its actor has changed elements since.
+            # The string's actor has written elements since, so lowering the clock would not work.
+            return replace(context, time=max(context.time, end), since=end)
         return replace(context, unread=tuple([one.actor for one in unread]))
     found = key_epoch_of(record, now_ms)
     since, unread = found.since, strings_before(record, found.since)
@@ -60,7 +61,8 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
 
 
 def _showing(context: Context, read: list[Sibling]) -> Context:
-    """A value that was retried lists its own operation as ended, so the lists of unread values must not pass on."""
+    """`context` for a reader of only `read`. The unread values' lists are left out, because a retry lists its own id
+    there."""
     return replace(with_shown(context, read), ended=context_of(Record(context.clock, read)).ended)
 
 
@@ -69,7 +71,8 @@ def strings_before(record: Record, since: int) -> list[Sibling]:
 
 
 def context_with_room(seen: Context, record: Record, new_bytes: int, now_ms: int, rules: Rules) -> Context:
-    """`seen`, whose `Context.unread` leaves room for the put. Raises `CallerError`."""
+    """`seen`, with only as many `Context.unread` values as fit beside the new one. Raises `CallerError` if more must
+    stay."""
     unread = [
         one for one in record.siblings if one.actor in seen.unread and one.counter <= seen.clock.get(one.actor, 0)
     ]
@@ -81,7 +84,8 @@ def context_with_room(seen: Context, record: Record, new_bytes: int, now_ms: int
 def context_after_put(record: Record, seen: VersionVector, own: Sibling | None, name: int, since: int) -> Context:
     """`put_context` for a writer whose context had `since`.
 
-    It covers the expired values together with their boundary. They would live again if a put removed only that.
+    The result covers the expired values together with their boundary. If a put removed only the boundary, they would
+    revive.
     """
     if not since:
         return put_context(record, seen, own, name)
@@ -94,17 +98,17 @@ def without_strings(record: Record, strings: list[Sibling]) -> Record:
 
 
 def clock_before(siblings: list[Sibling], clock: VersionVector) -> VersionVector:
-    """`clock` without the events of `siblings`."""
+    """`clock`, lowered so that it covers none of `siblings`."""
     lowered = dict(clock)
     for one in siblings:
         lowered[one.actor] = min(lowered.get(one.actor, 0), end_of_block(one.counter) - BLOCK)
     return {actor: counter for actor, counter in lowered.items() if counter}
 
 
-def _generations_kept(record: Record, expired: list[Element], now_ms: int, rules: Rules) -> list[Element]:
-    """The generations among `expired` that stay, with the boundaries between them. Raises `CallerError`.
+def _key_epochs_kept(record: Record, expired: list[Element], now_ms: int, rules: Rules) -> list[Element]:
+    """The `expired` elements that must stay, with the boundaries between their key epochs. Raises `CallerError`.
 
-    Writes of elements drop generations only when they find the key expired, which they never do after a put.
+    Puts must drop old epochs themselves: writes of elements do so only when they find the key expired.
     """
     times = sorted([element.time for element in expired])
     after = {
@@ -122,21 +126,22 @@ def _generations_kept(record: Record, expired: list[Element], now_ms: int, rules
     return thinned([element for element in boundaries if not begin <= element.time < end]) + kept
 
 
-def _claims_from(element: Element, since: int) -> bool:
+def _begins_from(element: Element, since: int) -> bool:
     return isinstance(element.value, Expiry) and element.value.since >= since
 
 
 def with_unread(
     new: Record, old: Record, since: int, strings: list[Sibling], dot: Dot, now_ms: int, rules: Rules
 ) -> Record:
-    """The record `new` of the put `dot`, with the `strings` of `old` and its elements from before `since`."""
+    """The record `new` that the put `dot` has made, plus the `strings` of `old` and its elements from before
+    `since`."""
     expired = [element for element in value_elements(old.elements) if element.time < since]
     standing = set(new.elements)
     elements: Elements = tuple(
-        [element for element in _generations_kept(old, expired, now_ms, rules) if element not in standing]
+        [element for element in _key_epochs_kept(old, expired, now_ms, rules) if element not in standing]
     )
     if expired or strings:
-        # A writer that has not heard of the lifetime must not bring those values back.
+        # Keep their expiry too, or a writer that does not know it would revive them.
         elements += tuple(
             [
                 element
@@ -144,11 +149,11 @@ def with_unread(
                 if element.time < since and element not in standing
             ]
         )
-        # Beside any elements, even expired ones, the replaced generation's lifetime would apply to the new value.
+        # Drop the replaced epoch's expiry. Beside any elements, even expired ones, it would apply to the new value.
         others = (
             new.elements
             if has_names(new.elements)
-            else [element for element in new.elements if not _claims_from(element, since)]
+            else [element for element in new.elements if not _begins_from(element, since)]
         )
         elements = tuple(sorted((Element(LATEST, *dot, since, boundary_at(since)), *elements, *others), key=place_of))
     siblings = sorted(new.siblings + [one for one in strings if one not in new.siblings], key=lambda one: one.dot)

@@ -1,4 +1,12 @@
-"""Makes several attempts at one write count as one."""
+"""Makes several attempts at one write count as one.
+
+A retry through another coordinator, or a put's second round, stores the same write under another dot, so version
+vectors take it for a concurrent one. Attempts therefore share an operation id. A write that replaces one attempt *ends*
+the operation: it lists the id in `Sibling.ended`, and readers ignore the other attempts (`representatives`).
+
+That list is short. Besides clients' ids it holds *names*: 40-bit hashes of a dot or of an id, for puts that were merely
+read. Names are dropped first.
+"""
 
 from __future__ import annotations
 
@@ -35,15 +43,16 @@ _OPERATION_PREFIX: Final = 0x7A11EE
 
 
 def expiry_rank(sibling: Sibling) -> tuple[int, bool, int]:
-    """Of several lifetimes of one value the greatest counts. The kind has the count of its changes."""
+    """Orders the copies of one value by expiry: first the number of changes, which `kind` counts, then the longer
+    life."""
     return (sibling.kind, sibling.expiry_ms == 0, sibling.expiry_ms)
 
 
 def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
-    """As many of these operations as an event remembers, each once. Ids of clients are kept first: the attempts of a
-    write that was retried can arrive much later than the writes that derived names stand for.
+    """The newest entries of `ended` that fit into a sibling's list, without duplicates.
 
-    With the time of a retry, all those ids stay, and the latest time comes last (`retries`).
+    Clients' ids have priority over names, because a retry can arrive much later than a second round. If the list has
+    the time of a retry, all clients' ids stay, and the latest time comes last (`retention`).
     """
     entries = dict.fromkeys(ended)
     entries.pop(LOSER, None)
@@ -60,7 +69,7 @@ def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
 
 
 def with_needed_retries(sibling: Sibling, now_ms: int, rules: Rules) -> Sibling:
-    """A new `sibling`, without the retries whose attempts have all arrived."""
+    """A new `sibling`, without the ids of retries whose attempts must all have arrived by now."""
     if not is_long(sibling.ended):
         return sibling
     return replace(sibling, ended=latest_of(still_needed(sibling.ended, now_ms, rules)))
@@ -78,10 +87,9 @@ def _short_list(once: tuple[int, ...]) -> tuple[int, ...]:
 
 
 def name_of_put(sibling: Sibling) -> int:
-    """The operation id of a value, or else one that is derived from its dot.
+    """The operation id of a value, or if it has none, a name derived from its dot.
 
-    A command that takes the value ends this operation, and a second round of its put continues under it. Readers then
-    treat that round as a late attempt (`representatives`), so the value does not return.
+    A second round continues under this id. So a command that takes the value and ends the id also hides that round.
     """
     return sibling.operation or name_of_dot(sibling.actor, sibling.counter)
 
@@ -92,21 +100,23 @@ def name_of_dot(actor: Actor, counter: int) -> int:
 
 
 def name_of_operation(operation: int) -> int:
-    """Ends all attempts at a write, as its id does. But in `Sibling.ended` it does not push out the ids of retries."""
+    """A name that ends all attempts at `operation` as its id does, but cannot push clients' ids out of a full list."""
     return _OPERATION_PREFIX << _NAME_BITS | xxh3_64_intdigest(b"", operation) >> 64 - _NAME_BITS
 
 
 def as_listed(names: list[int]) -> list[int]:
-    """The name of a dot gets an operation's name, for which a list of ids has room."""
+    """`names` as they are listed: a dot's name becomes an operation's name, for which even a full list reserves
+    room."""
     return [name_of_operation(one) if one >> _NAME_BITS == _DOT_PREFIX else one for one in names]
 
 
 def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool) -> list[int]:
-    """The names of those writes that may still have a second round or a retry, for a write that builds on them."""
+    """The names of the `siblings` that may still get a second round or a retry. A write that builds on them ends
+    these."""
     names = []
     for one in siblings:
         if one.operation and not is_derived(one.operation):
-            names.append(name_of_operation(one.operation))  # A partition can hold back an attempt for any time.
+            names.append(name_of_operation(one.operation))  # A partition can delay a retry for any time.
         elif not _is_recent(one.time, now_ms):
             continue
         elif is_derived(one.operation):
@@ -117,9 +127,9 @@ def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool)
 
 
 def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write_wins: bool) -> Context:
-    """`seen`, which also ends the unfinished puts whose values its client has read."""
+    """`seen`, extended to end the unfinished puts whose values its client has read."""
     siblings, known = ([], {}) if record is None else (record.siblings, record.clock)
-    # In other cases, a value that is gone here was replaced with a context, and that write has named it.
+    # Otherwise, a value that is gone here was replaced by a write with a context, which has already ended it.
     may_have_lost = last_write_wins or any(one.kind & BLIND or one.kind == TOMBSTONE for one in siblings)
     names: list[int] = []
     lacks_one = False
@@ -141,12 +151,12 @@ def _is_recent(time: int, now_ms: int) -> bool:
 
 
 def is_derived(operation: int) -> bool:
-    """True if no client has chosen this id."""
+    """True for a name or a time, and False for an id that a client has chosen."""
     return operation >> _NAME_BITS in (_DOT_PREFIX, _OPERATION_PREFIX) or is_time(operation)
 
 
 def is_later_attempt(sibling: Sibling) -> bool:
-    """True for a retry or a second round: its write may have had another dot before."""
+    """True if `sibling` is a retry or a second round, so that its write may have had another dot before."""
     operation = sibling.operation
     return operation != 0 and (sibling.counter % BLOCK != 1 or operation in sibling.ended or is_derived(operation))
 
@@ -156,16 +166,13 @@ def names_operation(name: int) -> bool:
 
 
 def representatives(siblings: list[Sibling]) -> list[Sibling]:
-    """For each of `siblings` the one by which readers go in its place; mostly itself.
+    """For each sibling, the one that readers see in its place. Usually that is the sibling itself.
 
-    Siblings of one operation id are one write that was retried through another coordinator. The one with the greatest
-    lifetime stands for all, then the one with the highest dot. If another sibling has put an end to a write
-    (`Sibling.ended`), it stands for each attempt at it.
+    Among attempts at one write, it is the one with the highest `expiry_rank`, then the highest dot. For an ended
+    operation, it is the sibling that has ended it. For a loser, it is the winner.
 
-    Writes that were retried side by side may have put an end to each other. So the later are asked before the earlier,
-    and one that has been ended by then comes last. It cannot end its own representative, so one is always left.
-
-    For a sibling that is `beaten`, readers go by the winner.
+    Concurrent retries may have ended each other. So later siblings are considered first, and an ended one cannot end
+    its own representative. At least one sibling always represents itself.
     """
     standing = without_losers(siblings)
     found = _representatives(standing)
@@ -207,7 +214,7 @@ def _representative(sibling: Sibling, chosen: dict[int, Sibling], ends: dict[int
 
 
 def ends_among(ending: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
-    """The operations that `ending` has ended, including those of `siblings` that it lists by name."""
+    """The operations that `ending` has ended, including those of `siblings` that it lists only by name."""
     ends, ended = ending.ends, ending.ended
     for sibling in siblings:
         if ended and sibling.operation and name_of_operation(sibling.operation) in ended:
@@ -216,7 +223,7 @@ def ends_among(ending: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
 
 
 def has_lost(record: Record, operation: int) -> bool:
-    """True if `record` holds the write `operation` only as `beaten`, and nobody has replaced it."""
+    """True if `record` holds the write `operation` only as a loser, and no write has replaced it."""
     if not has_loser(record.siblings) or has_operation(record, operation) is None:
         return False
     return not has_ended(record, operation) and all(
@@ -225,7 +232,7 @@ def has_lost(record: Record, operation: int) -> bool:
 
 
 def has_operation(record: Record, operation: int) -> Sibling | None:
-    """The standing sibling that the client's operation `operation` wrote, if any; never one for 0 (no id)."""
+    """The sibling that `operation` wrote, or None. The id 0 matches no sibling."""
     if operation != 0:
         for sibling in reversed(record.siblings):
             if sibling.operation == operation:
@@ -234,7 +241,7 @@ def has_operation(record: Record, operation: int) -> Sibling | None:
 
 
 def has_ended(record: Record, operation: int) -> bool:
-    """Was the client's operation `operation` done, and what it wrote replaced since, as far as `record` tells?"""
+    """True if `record` shows that `operation` was done, and that its value has been replaced since."""
     for sibling in record.siblings:
         if sibling.ended and operation and operation != sibling.operation:  # noqa: SIM102 - the name costs more
             if name_of_operation(operation) in sibling.ended:
@@ -243,7 +250,7 @@ def has_ended(record: Record, operation: int) -> bool:
 
 
 def lists_as_ended(record: Record, operation: int) -> bool:
-    """As `has_ended`, but not if a write has only named it because it had read its value (`unfinished_puts`)."""
+    """Like `has_ended`, but only if the id itself is listed, and not merely its name (`unfinished_puts`)."""
     for sibling in record.siblings:  # noqa: SIM110 - as in `version_vectors`
         if operation != sibling.operation and operation in sibling.ends:
             return True

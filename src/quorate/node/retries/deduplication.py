@@ -1,14 +1,14 @@
-"""Keeps a replaced put from returning through a late attempt, after its key's list has dropped its name.
+"""Keeps a replaced put from returning through a late attempt, after the key's list has dropped its id.
 
-A retry or a second round can wait on one side of a partition, while the other side reads the first attempt and replaces
-it. That write names the put in `Sibling.ended`, but the list is short, and later writes push the name out.
+A retry or a second round can wait on one side of a partition, while the other side replaces the first attempt. That
+write lists the put in `Sibling.ended`, but later writes push it out of the list.
 
-So each node that stores such a write also stores its *endings*, outside the record
-(`node.retries.deduplication_store`). If a later attempt stands beside a full list, the nodes are asked for an ending of
-its operation (`node.retries.late_attempts`). The name then goes back into the list, and hides the attempt as before.
+So each node that stores such a write also stores *deduplication entries*, outside the record (`deduplication_store`).
+If a later attempt appears beside a full list, the nodes are asked for entries about it (`late_attempts`). Its name then
+goes back into the list, and hides the attempt.
 
-Rejected: a list without a bound, which each write would store and send; refusing the retry, because every partition
-would then fail the puts in flight.
+Rejected: an unbounded list, which every write would store and send; refusing the retry, because every partition would
+then fail the puts in flight.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from quorate.node.versions.algebra import resolve_last_write_wins
 from quorate.node.versions.losers import LOSER
 
 LookUp = Callable[[int], list[DeduplicationEntry]]
-"""The known endings of one key's operation."""
+"""Returns the deduplication entries for an operation id of one key."""
 
 _NOTHING: Final = Record({}, [])
 _decode_head: Final = msgspec.msgpack.Decoder(RecordHead).decode
@@ -50,7 +50,7 @@ def has_list(siblings: list[Sibling]) -> bool:
 
 
 def siblings_in(body: bytes) -> list[Sibling]:
-    """Of an encoded record, without decoding its elements. None of them if it is unreadable."""
+    """The siblings of an encoded record, without decoding its elements. Empty if it is unreadable."""
     try:
         return _decode_head(body).siblings
     except msgspec.DecodeError:
@@ -58,9 +58,9 @@ def siblings_in(body: bytes) -> list[Sibling]:
 
 
 def new_endings(old: Record | None, new: Record) -> list[DeduplicationEntry]:
-    """What `new` lists as ended, and `old` did not.
+    """The deduplication entries for the operations that `new` lists as ended, and `old` did not.
 
-    A name has only 40 bits, which is few for all writes of a busy key. So it gives way to the id, if `old` has that.
+    A name has only 40 bits, too few for all writes to a busy key. So the full id is used if `old` has it.
     """
     before = old or _NOTHING
     changed = [one for one in new.siblings if one.ended and one not in before.siblings]
@@ -80,7 +80,7 @@ def new_endings(old: Record | None, new: Record) -> list[DeduplicationEntry]:
 
 
 def _without_room(old: Record, new: Record, write: Sibling) -> list[int]:
-    """The puts that `write` has read and replaced, if they may be more than its list can name."""
+    """The puts that `write` has read and replaced, if they are too many for its list."""
     is_blind = write.kind != TOMBSTONE and write.kind & BLIND and not write.origin
     is_next = writes_after(new.clock, old.clock) == 1 and not covers(old.clock, write.actor, write.counter)
     if is_blind or not is_next or not may_have_dropped(write.ended):
@@ -91,7 +91,7 @@ def _without_room(old: Record, new: Record, write: Sibling) -> list[int]:
 
 
 def attempts_in_doubt(record: Record) -> list[Sibling]:
-    """The retries and second rounds whose names another sibling may have dropped."""
+    """The retries and second rounds in `record` that another sibling's full list may once have ended."""
     siblings = record.siblings
     if len(siblings) < 2:
         return []
@@ -100,14 +100,14 @@ def attempts_in_doubt(record: Record) -> list[Sibling]:
     unlisted = [one for one in later if not has_ended(record, one.operation)]
     if len(unlisted) == len(later):
         return later
-    shown = {one.operation for one in representatives(siblings)}  # The list of a beaten sibling hides nothing.
+    shown = {one.operation for one in representatives(siblings)}  # A loser's list hides nothing.
     return [one for one in later if one in unlisted or one.operation in shown]
 
 
 def may_have_dropped_since(earlier: tuple[int, ...], ended: tuple[int, ...]) -> bool:
-    """True if the list `ended` has gained enough entries since `earlier` to push out a name of that time.
+    """True if the list `ended` has gained enough entries since `earlier` to push out a name from that time.
 
-    Merged lists are only roughly in order, so half of the room for names counts as enough.
+    Merged lists are only roughly in order, so filling half of the room for names counts as enough.
     """
     if not may_have_dropped(ended):
         return False
@@ -116,15 +116,15 @@ def may_have_dropped_since(earlier: tuple[int, ...], ended: tuple[int, ...]) -> 
 
 
 def covered(endings: list[DeduplicationEntry], clock: VersionVector) -> list[DeduplicationEntry]:
-    """An ending counts only where its write is known. Elsewhere, nothing would take the place of the hidden value."""
+    """The entries whose writes `clock` covers. Any other entry would hide a value with nothing to take its place."""
     return [one for one in endings if covers(clock, one[1], one[2])]
 
 
 def with_names_restored(record: Record, look_up: LookUp, last_write_wins: bool) -> Record:
-    """`record`, whose full lists name the attempts that have an ending. The same object if there are none.
+    """`record`, with the names of ended attempts put back into its full lists. The same object if nothing changes.
 
-    The record does not show which sibling descends from the write of an ending, so each that may do so gets the name.
-    Of two copies of a sibling, a merge keeps the one with the longer list.
+    The record does not show which sibling descends from the write that ended an attempt, so every candidate gets the
+    name.
     """
     ended_at: dict[int, int] = {}
     for attempt in attempts_in_doubt(record):
@@ -138,7 +138,8 @@ def with_names_restored(record: Record, look_up: LookUp, last_write_wins: bool) 
     restored = Record(record.clock, siblings, record.elements)
     if not last_write_wins:
         return restored
-    return with_names_restored(resolve_last_write_wins(restored, True), look_up, True)  # For the new winner.
+    # Repeat, because the winner may have changed.
+    return with_names_restored(resolve_last_write_wins(restored, True), look_up, True)
 
 
 def _naming(sibling: Sibling, ended_at: dict[int, int]) -> Sibling:
@@ -148,5 +149,5 @@ def _naming(sibling: Sibling, ended_at: dict[int, int]) -> Sibling:
     names = [name_of_operation(one) for one, at in ended_at.items() if at <= sibling.time]
     names = [name for name in names if name not in ended]
     if names and is_time(ended[-1]):
-        names.append(ended[-1])  # A long list ends with its time.
+        names.append(ended[-1])  # A long list must end with its time.
     return replace(sibling, ended=(*ended, *names))

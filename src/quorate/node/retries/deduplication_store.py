@@ -1,7 +1,7 @@
-"""This node's endings (`node.retries.deduplication`), and the keys whose records have attempts in doubt.
+"""Stores this node's deduplication entries (`deduplication`), and the keys whose records have in-doubt attempts.
 
-Both are rows of the META space, and are written in the batch of their record. An ending is therefore as durable as the
-write that made it.
+Both are rows of the META space, written in the batch of their record. So an entry is as durable as the write that made
+it.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.documents import opened, sealed
 
 ENDINGS: Final = b"\xffe"
-"""The hash of a storage key and an operation follow. A backup keeps the rows that begin with this first byte."""
+"""The prefix of an entry's row, before the key's hash and the operation. Backups keep rows with this first byte."""
 IN_DOUBT: Final = b"attempts_in_doubt "
-"""A storage key follows."""
+"""The prefix of a row that lists a storage key as having in-doubt attempts."""
 
 _NAME: Final = struct.Struct(">QQ")
 _WRITE: Final = struct.Struct(">QQQ")
@@ -37,7 +37,7 @@ def _row(key: bytes, operation: int) -> bytes:
 
 
 def endings_in(read: Callable[[bytes], bytes | None], key: bytes, operation: int) -> list[DeduplicationEntry]:
-    """The intact endings of an operation. `read` gives a row of the META space."""
+    """The undamaged entries for `operation`, under its id or its name. `read` returns a row of the META space."""
     found: list[DeduplicationEntry] = []
     for entry in (operation, name_of_operation(operation)):
         if document := opened(read(_row(key, entry)) or b""):
@@ -47,7 +47,7 @@ def endings_in(read: Callable[[bytes], bytes | None], key: bytes, operation: int
 
 
 class DeduplicationStore:
-    """Of one node. Reads raise `StorageError`."""
+    """One node's deduplication entries. Methods that read may raise `StorageError`."""
 
     def __init__(self, engine: Engine, commits: CommitQueue) -> None:
         self._engine = engine
@@ -56,7 +56,7 @@ class DeduplicationStore:
         """Called when a key is added to `keys_in_doubt`."""
 
     def note(self, key: bytes, old: Record | None, new: Record, is_hint: bool = False) -> None:
-        """This node is about to store `new` in place of `old`."""
+        """Queue the entries that follow from storing `new` in place of `old`. Call it before the record is written."""
         if old is not None and old.siblings == new.siblings:
             return
         self._queue(key, new_endings(old, new))
@@ -65,7 +65,7 @@ class DeduplicationStore:
             self.on_doubt()
 
     def add(self, key: bytes, endings: list[DeduplicationEntry]) -> None:
-        """Store the endings that another node has sent."""
+        """Store entries that another node has sent."""
         self._queue(key, endings)
         self._commits.wait(False, no_waiter, None)
 
@@ -77,7 +77,7 @@ class DeduplicationStore:
         return endings_in(self._commits.get_meta, key, operation)
 
     def applied(self, key: bytes, record: Record, last_write_wins: bool) -> Record:
-        """`record`, with the attempts hidden of which this node has an ending."""
+        """`record`, changed so that it hides the attempts for which this node has an entry."""
         if len(record.siblings) < 2:
             return record
         return with_names_restored(record, partial(self.of, key), last_write_wins)
@@ -95,7 +95,8 @@ class DeduplicationStore:
         return next(iter(self._engine.scan(Space.META, ENDINGS, prefix_end(ENDINGS))), None) is None
 
     def remove_older(self, time: int, start: bytes, limit: int) -> bytes:
-        """Of `limit` rows from `start`, remove those from before this HLC time. Returns the next start, or empty."""
+        """Scan `limit` rows from `start`, and remove those older than the HLC `time`. Returns the next start, or
+        b""."""
         self._commits.flush()
         rows = list(islice(self._engine.scan(Space.META, start, prefix_end(ENDINGS)), limit))
         for row, stored in rows:

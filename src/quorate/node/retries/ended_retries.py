@@ -1,7 +1,7 @@
-"""Stops a retry or second round from replacing the writes that have replaced its first attempt, and dropped its name.
+"""Stops a retry or a second round from overwriting the writes that have replaced its first attempt.
 
-A replica has proofs about its own record (`repeats`). There are none about a fallback's hint, or about what other nodes
-report before a second round. So the coordinator asks for an ending (`node.retries.deduplication`).
+A replica can judge that for its own record (`repeats`), but not for a fallback's hint, or for what other nodes report
+before a second round. In those cases the coordinator asks the members for deduplication entries.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _INTERRUPTED: Final = "an earlier attempt may have been done, and the search for
 def question_before(
     node: NodeContext, placement: Placement, key: bytes, request: PutRequest, first: FirstRound | None
 ) -> Question | None:
-    """What to ask before `request`, or before the second round after `first`. None: nothing."""
+    """What to ask the members before `request`, or before its second round after `first`. None if there is no need."""
     if first is None and (placement.coordinates or not is_repeat(request)):
         return None
     storage = node.storage
@@ -44,7 +44,7 @@ def question_before(
             else storage.hints.held(placement.write_replicas, key)[0]
         )
     except StorageError:
-        return None  # The put reports it.
+        return None  # The put will fail with the same error.
     here = context_of(held)
     if first is None:
         is_open = may_have_dropped(here.ended) and not shows(held, request.operation)
@@ -59,7 +59,8 @@ def question_before(
 def unless_ended(
     node: NodeContext, question: Question, timeout_ms: int, reply: PutReply, go_on: Callable[[int], None]
 ) -> None:
-    """Call `go_on` with the time that is left, or else `reply` with an unknown outcome."""
+    """Ask `question`, and call `go_on` with the time left. If the write may have been replaced, reply "unknown"
+    instead."""
     clock, version = node.ports.clock, node.view.version
     ends_ms = clock.monotonic_ms() + timeout_ms
 

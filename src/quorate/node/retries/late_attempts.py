@@ -1,9 +1,9 @@
-"""Asks the members whether a retry or a second round was replaced before it arrived (`node.retries.deduplication`).
+"""Asks the members whether a retry or a second round was replaced before it arrived (`deduplication`).
 
-Any member may have stored that write, as a replica or as a fallback. A request asks those that it can reach, before it
-uses the attempt. The background keeps asking about a stored record until all members have answered.
+Any member may have stored the replacing write, as a replica or as a fallback. A request asks the reachable members
+before it uses the attempt. A background task keeps asking about stored records until all members have answered.
 
-Endings stay for `EXPIRED_KEPT_MS`, and then until all members have twice reported that they hold nothing back.
+Deduplication entries stay for `EXPIRED_KEPT_MS`, and then until all members have twice reported an empty backlog.
 """
 
 from __future__ import annotations
@@ -37,18 +37,18 @@ log = logging.getLogger(__name__)
 _PASS_INTERVAL_MS: Final = 500
 _BACKGROUND_MS: Final = 5_000
 _IDLE_PASSES: Final = 60
-"""Are skipped while the same members are missing."""
+"""How many passes are skipped while the same members stay unreachable."""
 _COLLECT_INTERVAL_MS: Final = EXPIRED_KEPT_MS // 2
 
 
 class Question(NamedTuple):
-    """Has a write that `clock` covers ended one of these operations?"""
+    """Asks whether a write that `clock` covers has ended one of these operations."""
 
     key: bytes
     clock: VersionVector
     operations: list[int]
     dots: tuple[Dot, ...] = ()
-    """Of the record's siblings. The answers hold until these change. Empty: they are not remembered."""
+    """The dots of the record's siblings. Answers are cached until these change, and not at all if this is empty."""
 
 
 def question_about(key: bytes, record: Record) -> Question:
@@ -57,7 +57,7 @@ def question_about(key: bytes, record: Record) -> Question:
 
 
 class LateAttempts:
-    """Of one node."""
+    """Asks and answers questions about deduplication entries, and removes old entries."""
 
     def __init__(
         self,
@@ -75,11 +75,11 @@ class LateAttempts:
         self._load = load
         self._storage = storage
         self._answered: dict[bytes, tuple[Question, set[int]]] = {}
-        """Storage key → the last question about it, and the members that have answered."""
-        self._has_new_doubts = self._is_settling = self._stopped = False
+        """For each storage key, the last question about it and the members that have answered."""
+        self._has_new_keys = self._is_settling = self._stopped = False
         self._lacks_answers = False
-        """The last pass has left keys about which not all members have answered."""
-        storage.endings.on_doubt = self._on_doubt
+        """True if the last pass left keys for which some members have not answered."""
+        storage.endings.on_doubt = self._on_key_in_doubt
         peers.dispatch.register(
             {
                 DeduplicationAsk: self._on_ask,
@@ -89,21 +89,20 @@ class LateAttempts:
         )
 
     def start(self) -> None:
-        """Raises `StorageError`."""
+        """Start the background tasks. Raises `StorageError`."""
         run(self._collect_for_ever(), lambda _: None)
         if self._storage.endings.keys_in_doubt(b"", 1):
-            self._on_doubt()
+            self._on_key_in_doubt()
 
     def stop(self) -> None:
-        """Touch the store no more."""
+        """Stop all access to the store."""
         self._stopped = True
 
-    # Asking.
-
     def must_ask(self, key: bytes, record: Record) -> bool:
-        """True if a request has to `ask` before it uses `record`.
+        """True if a request must `ask` before it uses `record`.
 
-        Busy keys have second rounds all the time. Only a loss of contact can hold one back.
+        Busy keys have second rounds all the time, but only a loss of contact can delay one. So those count only after
+        such a loss.
         """
         attempts = attempts_in_doubt(record)
         if not attempts or not (any(one.operation in one.ended for one in attempts) or self._was_apart()):
@@ -111,7 +110,8 @@ class LateAttempts:
         return any(map(self._peers.usable, self._unasked(question_about(key, record))))
 
     async def ask(self, question: Question, left_ms: float) -> bool:
-        """Store the endings that the members send within half of `left_ms`. True if all have answered by now."""
+        """Ask the members, and store the entries that arrive within half of `left_ms`. True if all members have
+        answered."""
         key, peers = question.key, self._peers
         members = [one for one in self._unasked(question) if peers.usable(one)]
         work_ms = min(ENDINGS_WAIT_MS, max(1, left_ms / 2) - peers.patience_ms(members))
@@ -133,7 +133,8 @@ class LateAttempts:
         return answered.issuperset(self._view.other_numbers)
 
     async def settled(self, key: bytes, record: Record) -> tuple[Record, bool]:
-        """`record` with its ended attempts hidden, and whether no doubt is left. Raises `StorageError`."""
+        """Ask about `record`. Returns it with ended attempts hidden, and whether that is final. Raises
+        `StorageError`."""
         question = question_about(key, record)
         if not question.operations:
             return record, True
@@ -146,7 +147,7 @@ class LateAttempts:
 
     def _members_that_answered(self, question: Question) -> set[int]:
         last = self._answered.get(question.key)
-        if last is None or self._read_only_mode.broken:  # A broken disk has not kept their endings.
+        if last is None or self._read_only_mode.broken:  # A failed disk has not stored their entries.
             return set()
         return last[1] if (last[0].dots, last[0].operations) == (question.dots, question.operations) else set()
 
@@ -168,21 +169,21 @@ class LateAttempts:
         else:
             self._peers.send(member, DeduplicationReply(message.id, Status.OK, found))
 
-    # Stored records.
+    # The background task for stored records with in-doubt attempts.
 
-    def _on_doubt(self) -> None:
-        self._has_new_doubts = True
+    def _on_key_in_doubt(self) -> None:
+        self._has_new_keys = True
         if not self._is_settling:
             self._is_settling = True
             run(self._settle_all(), lambda _: None)
 
     async def _settle_all(self) -> None:
         missing, idle = self._missing(), 0
-        while (self._has_new_doubts or self._lacks_answers) and self._may_write():
-            await pause(self._ports, _PASS_INTERVAL_MS)  # The next write of a busy key ends most doubts.
+        while (self._has_new_keys or self._lacks_answers) and self._may_write():
+            await pause(self._ports, _PASS_INTERVAL_MS)  # The next write to a busy key usually settles it.
             idle += 1
-            if self._has_new_doubts or not missing or missing != self._missing() or idle > _IDLE_PASSES:
-                self._has_new_doubts, missing, idle = False, self._missing(), 0
+            if self._has_new_keys or not missing or missing != self._missing() or idle > _IDLE_PASSES:
+                self._has_new_keys, missing, idle = False, self._missing(), 0
                 await survive(self._ports, self._settle_pass())
         self._is_settling = False
 
@@ -211,10 +212,10 @@ class LateAttempts:
             return False
         bucket, latest = view.bucket_of(key), storage.records.previous(key)[0]
         if latest is None or latest.siblings != record.siblings:
-            self._has_new_doubts = True
+            self._has_new_keys = True
         elif (shown := storage.endings.applied(key, latest, bucket.last_write_wins)) is not latest:
             storage.merge(key, encode_record(shown), bucket, no_waiter, None)
-            self._has_new_doubts = True
+            self._has_new_keys = True
         elif is_complete:
             storage.endings.end_doubt(key)
         return is_complete
@@ -222,7 +223,7 @@ class LateAttempts:
     def _may_write(self) -> bool:
         return not self._stopped and not self._read_only_mode.broken
 
-    # Old endings.
+    # The background task that removes old entries.
 
     async def _collect_for_ever(self) -> None:
         was_clear = False
@@ -244,7 +245,7 @@ class LateAttempts:
         return len(replies) == len(members) and all(reply.status == Status.OK for reply in replies.values())
 
     def _has_backlog(self) -> bool:
-        """True if this node may hold an attempt that has not met the writes which have replaced it."""
+        """True if this node may hold an attempt that has not yet been merged with the writes that replaced it."""
         old_ms = self._ports.clock.monotonic_ms() - _COLLECT_INTERVAL_MS
         has_old_hints = any(count.since_ms < old_ms for count in self._storage.hints.by_replica.values())
         return has_old_hints or self._lacks_answers or bool(self._read_only_mode.reason) or self._was_apart()

@@ -23,7 +23,7 @@ class DeduplicationReply(PeerReply, frozen=True, tag=234):
 
 
 class DeduplicationAsk(PeerMessage, frozen=True, tag=233):
-    """Which writes have ended these operations (`node.retries.deduplication`)?"""
+    """Asks a member for its deduplication entries about these operations of one key."""
 
     id: Count
     key: StorageKey
@@ -34,4 +34,4 @@ class DeduplicationAsk(PeerMessage, frozen=True, tag=233):
 
 
 DeduplicationEntry = tuple[Hash, Actor, Counter, Count]
-"""An operation, and the dot and time of a write that lists it as ended (`node.retries.deduplication`)."""
+"""An ended operation, and the dot and HLC time of the write that ended it (`node.retries.deduplication`)."""

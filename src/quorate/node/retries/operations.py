@@ -1,4 +1,4 @@
-"""Operation ids: how a node recognises a write that a client repeats."""
+"""Checks a put's operation id against a record, to recognise a client's retry."""
 
 from __future__ import annotations
 
@@ -23,25 +23,27 @@ ENDED: Final = (
 FORGOTTEN: Final = "an earlier attempt may have been done, and the key has changed too much since to tell; read the key"
 
 AGE_ASSUMED: Final = AGE_MAX_MS + AGE_MAX_MS // 2
-"""In `PutRequest.age_ms`, above all real ages: the repeat comes from the client of the second release. That client
-states no age, and its importer marks every row. If they could have any age, they could never replace a key that was
-written twice before the node started. So they count as retries within one call."""
+"""The `PutRequest.age_ms` of a retry from the second release's client, which sends no age. It is above all real ages.
+
+Such retries count as made within one call. That release's importer flags every row as a retry, and with an unknown age
+it could never replace a key that was written twice before the node started.
+"""
 
 
 def age_of(request: PutRequest) -> float:
-    """How old the first attempt at the repeat `request` may be, in milliseconds."""
+    """The greatest possible age of the first attempt at the retry `request`, in milliseconds."""
     if request.age_ms >= AGE_ASSUMED:
         return REQUEST_TIMEOUT_MAX_MS
     return inf if request.age_ms == AGE_UNKNOWN else request.age_ms
 
 
 def shows(record: Record | None, operation: int) -> bool:
-    """True if `record` holds the write with this id, or names it as replaced."""
+    """True if `record` holds the write with this id, or lists it as replaced."""
     return record is not None and (has_operation(record, operation) is not None or has_ended(record, operation))
 
 
 def done_before(record: Record, request: PutRequest) -> Sibling | None:
-    """What `request` has written already, if it is a retry. Raises `CallerError` if its id is that of another write."""
+    """The sibling that an earlier attempt at `request` wrote. Raises `CallerError` if another write has used its id."""
     done = has_operation(record, request.operation)
     if done is not None and (
         (done.kind == TOMBSTONE) != request.delete
@@ -53,5 +55,6 @@ def done_before(record: Record, request: PutRequest) -> Sibling | None:
 
 
 def stands_alone(done: Sibling, record: Record) -> bool:
-    """True if a retry of a put that replaces everything finds nothing left to replace beside its attempt `done`."""
+    """True if the attempt `done` is the record's only current sibling, so that its retry has nothing more to
+    replace."""
     return len(record.siblings) == 1 or (len(without_losers(record.siblings)) == 1 and not is_loser(done))

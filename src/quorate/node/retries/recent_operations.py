@@ -1,17 +1,16 @@
-"""The operation ids of the writes that this node has stored recently, to judge repeated writes.
+"""Remembers the operation ids of the writes that this node has stored recently, to judge retries.
 
-A record forgets the id of a write soon after the write is replaced. A repeat that the record does not recognise may
-therefore have been done, and applying it again would undo later writes. It is applied only with proof that no attempt
-is in the key's history. Any of these is proof:
-
-- The record shows the id of every write in its history, or of every write after the repeat's context.
+A record forgets a write's id soon after the write is replaced. Applying that write again would undo later ones. So a
+retry that the record does not recognise is applied only with one of these proofs that no attempt is in the key's
+history:
+- The record shows the id of every write in its history, or of every write after the retry's context.
 - This node has stored every version of the key since the first attempt was sent, and none had the id.
-- The key's latest write is older than the first attempt, by more than clocks may differ.
+- The key's latest write is older than the first attempt, by more than the clock skew.
 
-Without proof, the outcome is unknown. The ids live in memory, in two generations of bounded size. A restart or a full
-generation shortens the time that they cover, which costs only proofs.
+Without proof, the outcome is unknown. The ids are kept in memory, in a new and an old table of bounded size. A restart
+or a full table shortens the time that they cover, which only makes "unknown" more likely.
 
-Rejected: storing the ids and their times in each record, which makes every put of the Python client larger.
+Rejected: storing the ids and their times in each record, which would enlarge every put of the Python client.
 """
 
 from __future__ import annotations
@@ -32,16 +31,16 @@ from quorate.node.retries.operations import AGE_ASSUMED, age_of, shows
 from quorate.node.versions.contexts import context_of
 
 GENERATION_ENTRIES_MAX: Final = 32_768
-"""Two generations take about 7 MB."""
+"""The size of each of the two tables. Together they take about 7 MB."""
 
 _hash: Final = xxh3_64_intdigest
 _DELETE: Final = 1
 _UNLISTED: Final = 2
-"""Stand for the digest of the value: of a delete, and of a write that has dropped out of a register's list."""
+"""These two replace a value's digest: for a delete, and for a write that a register no longer lists."""
 
 
 class RecentOperations:
-    """The memory of one node."""
+    """One node's memory of recent operation ids, and of the keys for which it may have missed some."""
 
     __slots__ = (
         "_began_ms",
@@ -60,42 +59,42 @@ class RecentOperations:
         self._skew_ms = skew_ms
         self._grace_ms = grace_ms
         self._ids: dict[int, int] = {}
-        """Key and operation id, hashed together → the digest of the value. It is negative for a proposal of a
-        register, which may never be decided."""
+        """Maps the hash of a key and an operation id to the digest of the value. The digest is negated for a register's
+        proposal, which may never be decided."""
         self._older_ids: dict[int, int] = {}
         self._gaps: dict[int, float] = {}
-        """Hash of a key → when its record last skipped a write."""
+        """Maps the hash of a key to the time when a merge last skipped one of its writes."""
         self._older_gaps: dict[int, float] = {}
         self._began_ms = clock.monotonic_ms()
-        """Of the present generation."""
+        """The time when the new table was started."""
         self._complete_since_ms = -inf if store_is_empty else self._began_ms
 
     def note(self, key: bytes, operation: int, value: bytes, delete: bool) -> None:
-        """This node stores a write with this id."""
+        """Remember that this node stores a write with this id."""
         ids = self._ids
         ids[_hash(key, operation)] = _DELETE if delete else _hash(value)
         if len(ids) >= GENERATION_ENTRIES_MAX:
-            self._next_generation()
+            self._rotate_tables()
 
     def _remember(self, key: bytes, operation: int, value_digest: int) -> None:
         self._ids[_hash(key, operation)] = value_digest
         if len(self._ids) >= GENERATION_ENTRIES_MAX:
-            self._next_generation()
+            self._rotate_tables()
 
     def note_siblings(self, key: bytes, record: Record) -> None:
-        """This node stores `record`, which has skipped no write."""
+        """Remember the ids of the siblings in `record`, which this node stores."""
         for sibling in record.siblings:
             if operation := sibling.operation:
                 self.note(key, operation, sibling.value, sibling.kind == TOMBSTONE)
 
     def note_merged(self, key: bytes, known: VersionVector, theirs: Record) -> None:
-        """This node merges `theirs` into a record with the clock `known`."""
+        """Remember the ids in `theirs`, and whether its merge into a record with the clock `known` skips any writes."""
         self.note_siblings(key, theirs)
         if _hides_writes(theirs, known):
             self._note_gap(key)
 
     def note_register(self, key: bytes, listed: tuple[int, ...], record: Record, operations: tuple[int, ...]) -> None:
-        """The register `record`, which lists `operations`, follows one that `listed` others."""
+        """Remember the ids of a register that lists `operations`. The register's previous state listed `listed`."""
         if len(operations) == REGISTER_OPERATIONS_MAX:
             if operations[0] in listed:
                 self.note_unlisted(key, listed[: listed.index(operations[0])])
@@ -106,16 +105,16 @@ class RecentOperations:
                 self._remember(key, sibling.operation, -_digest(sibling.value, sibling.kind == TOMBSTONE))
 
     def note_unlisted(self, key: bytes, operations: tuple[int, ...]) -> None:
-        """A register has stopped listing these writes."""
+        """Remember ids that a register has stopped listing."""
         for operation in operations:
             self._remember(key, operation, _UNLISTED)
 
     def _note_gap(self, key: bytes) -> None:
         self._gaps[_hash(key)] = self._clock.monotonic_ms()
         if len(self._gaps) >= GENERATION_ENTRIES_MAX:
-            self._next_generation()
+            self._rotate_tables()
 
-    def _next_generation(self) -> None:
+    def _rotate_tables(self) -> None:
         if self._older_ids or self._older_gaps:
             self._complete_since_ms = self._began_ms
         self._older_ids, self._older_gaps = self._ids, self._gaps
@@ -132,7 +131,11 @@ class RecentOperations:
         return found < 0 and -found == _digest(request.value, request.delete)
 
     def was_replaced(self, key: bytes, record: Record | None, request: PutRequest) -> bool:
-        """True if `request` was done, and only this memory still shows it, or that it has the same value."""
+        """True if this node has stored a write with the id and value of `request`, which has been replaced since.
+
+        It is False if the record lists the id and the request is flagged as a retry: the record alone decides that
+        case.
+        """
         found = self._value_digest(key, request.operation)
         if found <= 0 or found != _digest(request.value, request.delete):
             return False
@@ -141,9 +144,9 @@ class RecentOperations:
         return not shows(record, request.operation)
 
     def cannot_compare(self, key: bytes, record: Record | None, listed: tuple[int, ...], request: PutRequest) -> bool:
-        """True if `request` is not marked, and has the id of a replaced write that may have had the same value.
+        """True if `request` reuses the id of a replaced write, is not flagged as a retry, and may have the same value.
 
-        It is a repeat that was done, or another write that must be refused. `listed`: the ids that a register lists.
+        It is then either a retry that was done, or another write that must be refused. `listed` holds a register's ids.
         """
         operation = request.operation
         if request.repeated or record is None:
@@ -154,14 +157,15 @@ class RecentOperations:
         return abs(self._value_digest(key, operation)) in (0, _UNLISTED, _digest(request.value, request.delete))
 
     def may_be_forgotten(self, key: bytes, record: Record | None, request: PutRequest, waited_ms: float) -> bool:
-        """True if an earlier attempt at the repeat `request` may be in the history of `record`, which does not show it.
+        """True if an earlier attempt at the retry `request` may be in the history of `record`, which no longer shows
+        it.
 
-        `waited_ms`: how much of the request's time limit has passed.
+        `waited_ms` is how much of the request's timeout has passed.
         """
         if shows(record, request.operation):
             return False
         if self._value_digest(key, request.operation):
-            return True  # It was stored when the bucket had `conflicts=none`, or with another value.
+            return True  # The id was stored with another value, or while the bucket had `conflicts=none`.
         seen = request.context.clock if request.context is not None else {}
         hides = record is not None and _hides_writes(record, seen) and not _names_every_write(record)
         return self._lacks_proof(key, record, request, waited_ms, hides)
@@ -169,7 +173,8 @@ class RecentOperations:
     def register_may_have_forgotten(
         self, key: bytes, record: Record | None, operations: tuple[int, ...], request: PutRequest, waited_ms: float
     ) -> bool:
-        """As `may_be_forgotten`, for a register that lists `operations`, and also for a repeat that is not marked."""
+        """Like `may_be_forgotten`, for a register that lists `operations`. It also checks requests not flagged as
+        retries."""
         if request.operation in operations or shows(record, request.operation):
             return False
         hides = len(operations) == REGISTER_OPERATIONS_MAX
@@ -186,7 +191,7 @@ class RecentOperations:
             return False
         age_ms = age_of(request) + waited_ms
         if self._grace_ms <= request.age_ms < AGE_ASSUMED:
-            return True  # The key may have been deleted since, and its whole history collected.
+            return True  # The key may have been deleted since, and its tombstone collected.
         if not hides_writes:
             return False
         name = _hash(key)
@@ -201,14 +206,14 @@ def _digest(value: bytes, delete: bool) -> int:
 
 
 def _names_every_write(record: Record) -> bool:
-    """True if each write in the history of `record` is a sibling, or one lists its id as replaced."""
+    """True if every write in the history of `record` is either a sibling or listed by its id as replaced."""
     replaced = {operation for sibling in record.siblings for operation in sibling.ended if not is_derived(operation)}
     replaced -= {sibling.operation for sibling in record.siblings}
     return writes_after(record.clock, {}) == len(record.siblings) + len(replaced)
 
 
 def _hides_writes(record: Record, known: VersionVector) -> bool:
-    """True if `record` covers a write that `known` does not cover, and that is not among its siblings."""
+    """True if `record` covers a write that is neither among its siblings nor covered by `known`."""
     writes = writes_after(record.clock, known)
     for sibling in record.siblings:
         if end_of_block(known.get(sibling.actor, 0)) < sibling.counter:

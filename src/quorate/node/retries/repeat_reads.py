@@ -1,5 +1,7 @@
-"""Reads the other replicas of a key, so that its coordinator can judge a repeated write (`repeats`), or has all the
-totals that a partial context has seen (`node.crdt.sums`), or the elements that a context spares (`node.expiry.unread`).
+"""Brings a coordinator's record up to date before a put, by reading the key's other replicas.
+
+That is needed to judge a retry (`repeats`), for a context that lacks some counter totals (`node.crdt.sums`), and for
+one that leaves expired elements (`node.expiry.unread`).
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ if TYPE_CHECKING:
 _NOT_LOOKED_UP: Final = "an earlier attempt may have been done, and could not be looked up; retry later"
 
 _Found = tuple[list[bytes], list[int]]
-"""The records that were read, and the replicas whose answers are needed and did not come."""
+"""The records that were read, and the replicas whose answers were needed but did not arrive."""
 
 
 def catch_up(
@@ -41,7 +43,7 @@ def catch_up(
     timeout_ms: int,
     then: Callable[[int | Failure], None],
 ) -> None:
-    """Merge what other replicas hold into this node's record. Then call `then` with the time that is left."""
+    """Merge the other replicas' records into this node's. Then call `then` with the time left, or with a failure."""
     run(_catch_up(node, bucket, placement, key, request, timeout_ms), then)
 
 
@@ -51,7 +53,7 @@ async def _catch_up(
     clock, version = node.ports.clock, node.view.version
     ends_ms = clock.monotonic_ms() + timeout_ms
     optional = not is_repeat(request) or is_within_call(request)
-    # Replicas are silent in the first moment of a partition. The write then needs most of its time for fallbacks.
+    # At the start of a partition, replicas time out. Leave most of the time for writing to fallbacks.
     read_ms = max(1, timeout_ms // (4 if optional else 2))
     reads = [_read_near(node, bucket, placement, key, read_ms)]
     if not optional or _lacks_version(node, key, request):
@@ -59,7 +61,8 @@ async def _catch_up(
     found = await together(reads)
     paged = [body for bodies, _ in found for body in bodies if may_be_paged(body)]
     await together([node.storage.pages.fetched(0, key, body) for body in paged])
-    if paged and clock.monotonic_ms() > ends_ms:  # These copies may have been deleted and collected by now.
+    # By now, these copies may have been deleted and their tombstones collected.
+    if paged and clock.monotonic_ms() > ends_ms:
         return Failure("unknown", f"{_NOT_LOOKED_UP}: fetching the key's collection took too long")
     try:
         for bodies, _ in found if node.view.version == version else ():
@@ -74,19 +77,19 @@ async def _catch_up(
 
 
 def _lacks_version(node: Router, key: bytes, request: PutRequest) -> bool:
-    """True if the put needs expired elements or retries of the version that was read, perhaps in another region."""
+    """True if the put must build on the version that its client read, and this replica does not have that yet."""
     context = request.context
     if context is None or not needs_version(context):
         return False
     try:
         record = node.storage.records.previous(key)[0]
     except StorageError:
-        return False  # The put reports it.
+        return False  # The put will fail with the same error.
     return record is None or not descends(record.clock, context.clock)
 
 
 def _read_near(node: Router, bucket: BucketView, placement: Placement, key: bytes, timeout_ms: int) -> Wait[_Found]:
-    """Read the replicas of this region. `judge` deals with those that are known to be unreachable."""
+    """Read the reachable replicas in this region. `repeats.judge` accounts for the unreachable ones."""
     usable = node.peers.usable
     r = min(bucket.properties.r_before_write, 1 + sum(map(usable, placement.others)))
 
@@ -97,7 +100,7 @@ def _read_near(node: Router, bucket: BucketView, placement: Placement, key: byte
         get = GetOperation(node, bucket, placement, key, r, timeout_ms)
 
         def on_read(result: GetResult | Failure) -> None:
-            # A read of an absent key also fails if replicas answer that are still being filled.
+            # A read of an absent key can also fail with enough answers, if they come from bootstrapping replicas.
             too_few = isinstance(result, Failure) and len(get.answers) < r
             resume(([get.merged] if get.merged else [], list(filter(usable, get.awaited)) if too_few else []))
 
@@ -107,7 +110,7 @@ def _read_near(node: Router, bucket: BucketView, placement: Placement, key: byte
 
 
 def _read_far(node: Router, bucket: BucketView, replicas: tuple[int, ...], key: bytes, timeout_ms: int) -> Wait[_Found]:
-    """Read the replicas of another region, whose writes may not have arrived here yet. It ends within `timeout_ms`."""
+    """Read the replicas in another region, whose writes may not have arrived here yet, within `timeout_ms`."""
     peers, version = node.peers, node.view.version
     asked = list(filter(peers.usable, replicas))
     needed = min(len(asked), overlap(len(replicas), bucket.w, bucket.w))

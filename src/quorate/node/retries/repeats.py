@@ -1,13 +1,11 @@
-"""Repeated puts and deletes in always-writable buckets: applied only if no earlier attempt was.
+"""Judges retried puts and deletes in always-writable buckets: they are applied only if no earlier attempt was.
 
-`node.retries.recent_operations` has the proofs. They are about this node's record, so the coordinator first reads what
-other replicas hold, in every region. If it cannot reach enough of them, the outcome is unknown.
+The proofs in `recent_operations` concern this node's record, so the coordinator first reads the other replicas, in
+every region. If it cannot reach enough of them, the outcome is unknown. The exception is a retry within the client call
+that sent the first attempt: every write that it could undo is concurrent with that call.
 
-The exception is a retry within the call that sent the first attempt, when nodes fail under it. Puts are always
-accepted, and every write that such a retry could undo is concurrent with the call.
-
-A write of elements leaves the value or tombstone before it in place. So elements beside an earlier attempt may be newer
-writes, which must stay, or older ones that it had missed, which must go. That outcome is unknown too.
+Elements beside an earlier attempt may be newer writes, which must stay, or older ones that it missed, which must go.
+That outcome is unknown too.
 """
 
 from __future__ import annotations
@@ -44,12 +42,11 @@ if TYPE_CHECKING:
 CUT_OFF: Final = "an earlier attempt may have been done, and the nodes that would know cannot be reached; retry later"
 _NOT_HELD: Final = "no node that answers holds the version that was read; read the key again"
 _CALL_MS_MIN: Final = 2_000
-"""A retry counts as part of the first attempt's call for this long, or for twice its own time limit."""
+"""A retry counts as part of the first attempt's call for this long, or for twice its timeout if that is longer."""
 
 
 def needs_read(node: Router, placement: Placement, key: bytes, request: PutRequest) -> bool:
-    """True if this node must read the others first (`repeat_reads`): to judge a repeat, or to find the totals of
-    counters or the retries that the context lacks, the expired values that it spares, or a register's sums."""
+    """True if the coordinator must read the other replicas before this put (`repeat_reads`)."""
     if not placement.coordinates:
         return False
     context = request.context
@@ -59,8 +56,11 @@ def needs_read(node: Router, placement: Placement, key: bytes, request: PutReque
 
 
 def needs_version(context: Context) -> bool:
-    """True if a put with this context must build on the version that was read: it spares expired elements of it
-    (`node.expiry.unread`), or passes on more retries than a token holds (`node.retries.retention`)."""
+    """True if a put with this context must build on the very version that was read.
+
+    That is so if it leaves expired elements (`node.expiry.unread`), or must carry on more ids than a token holds
+    (`retention`).
+    """
     return context.since > 0 or is_long(context.ended)
 
 
@@ -71,7 +71,7 @@ def is_repeat(request: PutRequest) -> bool:
 def judge(
     node: Router, placement: Placement, key: bytes, found: Previous, request: PutRequest, left_ms: int
 ) -> Coordinated | Failure | None:
-    """The outcome of `request` if it was done before, or may have been. None: the record that was `found` decides."""
+    """The outcome of `request` if it was done before, or may have been. None if the put can go ahead."""
     record, recent = found[0], node.storage.recent
     if placement.coordinates and recent.was_replaced(key, record, request):
         if record is None:
@@ -106,7 +106,7 @@ def judge(
 def lacks_version(
     node: Router, placement: Placement, key: bytes, record: Record | None, request: PutRequest
 ) -> Failure | None:
-    """The refusal of a put that must build on the version that was read, if its coordinator does not hold that."""
+    """The failure for a put that must build on the version that was read, if `record` does not include that version."""
     context = request.context
     if context is None or not _must_hold_version(node, placement, key, context):
         return None
@@ -114,7 +114,7 @@ def lacks_version(
         return None
     is_old = (context.time >> LOGICAL_BITS) + EXPIRED_KEPT_MS < node.ports.clock.wall_ms()
     if is_old and placement.coordinates and all(map(node.peers.usable, placement.others)):
-        return None  # It was deleted and collected, and a retry would not find it either.
+        return None  # That version was deleted and collected, so a retry would not find it either.
     return Failure("unknown" if is_repeat(request) else "unavailable", _NOT_HELD)
 
 
@@ -123,9 +123,11 @@ def _must_hold_version(node: Router, placement: Placement, key: bytes, context: 
 
 
 def _may_miss_a_register(node: Router, placement: Placement, key: bytes, context: Context) -> bool:
-    """True if the key may have been a register since these totals were read, and this node could not tell.
+    """True if the bucket may have had `conflicts=none` since the context was read, and this node cannot tell from its
+    record.
 
-    A register rewrites sums so that totals no longer fit. Only a filled replica sees that (`misses_register_write`).
+    A register rewrites counter shards, so the context's totals would no longer fit. Only a fully bootstrapped replica
+    can detect that (`misses_register_write`).
     """
     if not context.marks or PARTIAL in context.marks:
         return False
@@ -136,26 +138,26 @@ def _may_miss_a_register(node: Router, placement: Placement, key: bytes, context
 
 
 def _stands_beside_elements(record: Record, request: PutRequest) -> bool:
-    """True if `record` holds an earlier attempt at `request`, and elements that a repeat would remove."""
+    """True if `record` holds an earlier attempt at `request`, and elements that a retry would remove."""
     if request.context is not None or not has_names(record.elements) or has_ended(record, request.operation):
         return False
     return done_before(record, request) is not None
 
 
 def _may_win_again(request: PutRequest) -> bool:
-    """For a repeat of a write that has lost by its time. Within the call, the winner is older or concurrent."""
+    """True if a write that lost by time may be applied again. Within its call, the winner is older or concurrent."""
     return request.repeated and is_within_call(request)
 
 
 def is_within_call(request: PutRequest) -> bool:
-    """True if the call that sent the first attempt of the repeat `request` has not returned yet."""
+    """True if the client call that sent the first attempt at `request` has not returned yet."""
     if request.age_ms == FIRST_ATTEMPT or request.age_ms >= AGE_ASSUMED:
         return True
     return age_of(request) <= max(_CALL_MS_MIN, 2 * request.timeout_ms)
 
 
 def _is_cut_off(node: Router, placement: Placement, request: PutRequest) -> bool:
-    """True if nodes that cannot be reached may have acknowledged a write that replaced an earlier attempt."""
+    """True if unreachable nodes may have acknowledged a write that replaced an earlier attempt."""
     peers, bucket = node.peers, node.view.bucket(request.bucket)
     needed = overlap(len(placement.replicas), bucket.w, request.w or bucket.w)
     if not placement.coordinates or 1 + sum(map(peers.usable, placement.others)) < needed:

@@ -1,11 +1,11 @@
-"""How long a key remembers the retried writes that it has replaced (`Sibling.ended`).
+"""Decides how long a key remembers the retried writes that it has replaced (`Sibling.ended`).
 
-The node of a first attempt may have stored it and failed. The attempt then arrives when that node returns, and only the
-id in the list stops it from bringing back a replaced or deleted value. A failure under a busy key causes hundreds of
-retries at once, so a short list is not enough.
+A node may store a first attempt and then fail. The attempt arrives when that node returns, and only the listed id keeps
+it from reviving a replaced value. One failure under a busy key causes hundreds of retries, more than a short list
+holds.
 
-A retry also lists its time. A list with such a time keeps all ids of retries, until a write finds
-that no attempt can be held back any more. Meanwhile a full key refuses further retries.
+So a retry also lists its time. A list with a time is *long*: it keeps the ids of all retries, until a write finds that
+no node can still hold back an attempt. If even that list is full, the key refuses further retries.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ from quorate.dynamo.versions.record import Record
 from quorate.node.versions.write_rules import Rules
 
 SHORT_LIST_MAX: Final = ENDED_MAX + READ_OPERATIONS_MIN
-"""The longest list without the time of a retry, and in a context token."""
+"""The longest list in a context token, or in a sibling that lists no time of a retry."""
 KEY_IS_FULL: Final = (
     f"an earlier attempt may have been done. This one was not: the key already remembers {RETRIES_MAX:,} retries for a "
     "node that is or was out of contact. Read the key, and write it again without a retry"
 )
 _MINUTE_BITS: Final = 26
 _TIME_PREFIX: Final = 0x1E_847B_D5A7
-"""Of the entry that holds the time of the latest retry, in Unix minutes. It is long, so that no id has it by chance."""
+"""Identifies the list entry that holds a time, in Unix minutes. It is too long for an id to have it by chance."""
 _NOTICED_WITHIN_MINUTES: Final = 2
-"""A node that holds back an attempt for this long has lost contact. It allows for skewed clocks."""
+"""A node that holds back an attempt for this long is known to be unreachable, even with skewed clocks."""
 
 
 def time_of_retry(now_ms: int) -> int:
-    """The entry that a retry adds beside its id."""
+    """The list entry that records the time of a retry."""
     return _TIME_PREFIX << _MINUTE_BITS | now_ms // 60_000
 
 
@@ -39,12 +39,12 @@ def is_time(entry: int) -> bool:
 
 
 def is_long(ended: tuple[int, ...]) -> bool:
-    """True if it fills a context token, which may then lack some of the retries that its key remembers."""
+    """True if the list has a time and fills a context token, which may then lack some of its ids."""
     return len(ended) >= SHORT_LIST_MAX and is_time(ended[-1])
 
 
 def may_have_dropped(ended: tuple[int, ...]) -> bool:
-    """True if the list is full, so that it may lack older entries."""
+    """True if the list is full, so that it may have dropped older entries."""
     return len(ended) >= ENDED_MAX
 
 
@@ -57,14 +57,14 @@ def has_long_list(record: Record | None) -> bool:
 
 
 def is_full(record: Record | None, rules: Rules) -> bool:
-    """True if `record` has no room for another retry."""
+    """True if `record` has no room for the id of another retry."""
     if record is None or not _may_be_held_back(rules):
         return False
     return len({entry for sibling in record.siblings for entry in sibling.ended}) >= RETRIES_MAX
 
 
 def still_needed(ended: tuple[int, ...], now_ms: int, rules: Rules) -> tuple[int, ...]:
-    """The entries of a long list that a new write keeps. Without the time, `latest_of` makes it a short one."""
+    """The entries of a long list that a new write keeps. If the time is dropped, `latest_of` then shortens the list."""
     if _may_be_held_back(rules):
         return ended
     times = [entry for entry in ended if is_time(entry)]
@@ -75,5 +75,5 @@ def still_needed(ended: tuple[int, ...], now_ms: int, rules: Rules) -> tuple[int
 
 
 def _may_be_held_back(rules: Rules) -> bool:
-    """Any member may hold an attempt, as a fallback."""
+    """True if any member is unreachable: as a fallback, it may hold an attempt."""
     return rules.apart_since_ms > 0 or rules.misses_member

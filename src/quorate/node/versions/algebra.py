@@ -82,10 +82,11 @@ def _any_origin(siblings: list[Sibling]) -> bool:
 
 
 def _one_of(sibling: Sibling, twin: Sibling) -> Sibling:
-    """One of two siblings with one dot: the one with the higher count (`next_change`), then the one that lives longer.
+    """Choose between two different copies of one write: the one whose expiry was changed last, then the longer-lived
+    one.
 
-    In all else they are equal, unless a store was brought back from a copy behind our back; then both sides must at
-    least choose alike, or repair would never come to an end."""
+    A loser flag on either copy stays. The remaining fields only break ties, so that all replicas choose the same copy.
+    """
     if is_loser(sibling) != is_loser(twin):
         return _one_of(as_loser(sibling), as_loser(twin))
     return max(sibling, twin, key=_content)
@@ -115,13 +116,10 @@ def update(
     operation: int,
     repeated: bool = False,
 ) -> Record:
-    """The record after one more event by `actor`, which replaces what `context` covers and nothing else.
+    """`record` (None: absent) after a put by `actor`, which replaces exactly what `context` covers.
 
-    `record` is what the coordinator holds (None: nothing) and `actor` one that it may use there (`actor.py`). `time`
-    is an HLC time greater than the context's. Should a hand-made context cover a sibling that is later than it
-    claims, the new event is moved behind that sibling, so that no record ever contradicts causality.
-
-    `repeated`: an earlier attempt at `operation` may be stored somewhere (`Sibling.ended`).
+    `time` must be later than the context's. If a forged context covers a later sibling, the new write is moved after
+    it. `repeated`: an earlier attempt at `operation` may be stored somewhere, so the write lists it as ended.
     """
     assert time > context.time or time == TIME_MAX, "an event is later than everything its writer has seen"
     seen, ended = context.clock, context.ended
@@ -149,10 +147,10 @@ def update(
 
 
 def live_siblings(record: Record, now_ms: int) -> list[Sibling]:
-    """What a reader gets at `now_ms` (Unix milliseconds), the oldest first. Who can show only one value shows the last.
+    """The values that a get returns at the Unix time `now_ms`, oldest first. GET shows the last one.
 
-    Tombstones and expired values are left out, and what another sibling stands for (`representatives`), also when that
-    has expired. A write that was retried is as old as its first attempt.
+    Tombstones, expired values and surplus attempts (`representatives`) are left out. A retried write is as old as its
+    first attempt.
     """
     siblings = record.siblings
     if len(siblings) > 1:
@@ -172,7 +170,8 @@ def live_siblings(record: Record, now_ms: int) -> list[Sibling]:
 
 
 def _without_spared(siblings: list[Sibling]) -> list[Sibling]:
-    """Without those that had expired when a later edit was written. A slower clock must not show them again."""
+    """`siblings` without those that had expired when a later edit was written. A slow clock must not show them
+    again."""
     edited_ms = 0
     left: list[Sibling] = []
     for sibling in reversed(siblings):
@@ -185,10 +184,10 @@ def _without_spared(siblings: list[Sibling]) -> list[Sibling]:
 
 
 def _end_together(siblings: list[Sibling]) -> None:
-    """Give each blind value the lifetime of a later blind one that ends sooner. `siblings`: the oldest first.
+    """Make each blind write expire no later than the blind writes after it. `siblings` are sorted by age, oldest first.
 
-    The later write was meant to replace the other, and GET has shown it in its place. Its expiry must not uncover that.
-    Writers with a context expect siblings, so their values keep their own lifetimes and shorten no others.
+    A write without a context was meant to replace the older value, so its expiry must not uncover that value. Writers
+    with a context expect siblings, and their values are left alone.
     """
     first_to_end: Sibling | None = None
     for place in range(len(siblings) - 1, -1, -1):
@@ -202,12 +201,10 @@ def _end_together(siblings: list[Sibling]) -> None:
 
 
 def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Record:
-    """`record` with only its winner; the clock stays, so the others count as overwritten everywhere.
+    """`record` with only its latest sibling, or the same object if nothing changes.
 
-    Causality comes first: `sync` has removed what was overwritten, and time decides only between concurrent siblings.
-    Returns the same object if there is nothing to change.
-
-    A replica that stores or sends the result `keeps_losers`: those whose ids are still needed stay as `beaten`.
+    The clock stays, so the others count as overwritten on every replica. Pass `keeps_losers` if the result is stored or
+    sent: siblings whose operation ids are still needed then stay, flagged as `losers`.
     """
     siblings = record.siblings
     if record.elements and siblings and all(map(is_loser, siblings)):  # A write of elements has removed the winner.
@@ -223,15 +220,15 @@ def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Recor
 
 
 def _winners(siblings: list[Sibling]) -> list[Sibling]:
-    """The latest sibling, which comes first.
+    """The latest sibling, and if it is a late attempt that another sibling has ended, that sibling too.
 
-    It may be a late attempt at a retried write that another sibling has replaced. Then that sibling stays too, and
-    readers go by it (`representatives`). If the attempt were dropped instead, three writes could remove each other.
+    Readers then see the second one (`representatives`). Dropping the attempt instead could let three writes remove each
+    other.
     """
     latest = winner(siblings)
     shown = representatives(siblings)[siblings.index(latest)] if latest.operation else latest
     if shown.operation != latest.operation:
-        # Of its own attempts, other replicas have kept the latest.
+        # If that write has several attempts, keep the latest, as other replicas do.
         attempts = [one for one in siblings if one is shown or 0 < one.operation == shown.operation]
         if ending := [one for one in attempts if latest.operation in ends_among(one, [latest])]:
             return [latest, winner(ending)]
@@ -239,10 +236,10 @@ def _winners(siblings: list[Sibling]) -> list[Sibling]:
 
 
 def _needed_losers(siblings: list[Sibling], winners: list[Sibling], with_names: bool) -> list[Sibling]:
-    """The other `siblings` that list a retry, or have an id, which no later sibling knows. They are marked as beaten.
+    """The other `siblings` that carry operation ids which no later sibling lists, flagged as losers.
 
-    An id alone counts only while skewed clocks may have decided. After that, the winner was truly written later.
-    `with_names`: names count too, and so does a full list, which may have dropped the winner's (`endings`).
+    A sibling's own id counts only within the clock skew of the winner. Beyond that, the winner was really written
+    later. With `with_names`, derived ids count too, and so does a full list, which may have dropped the winner's id.
     """
     is_in_doubt = with_names and is_later_attempt(winners[-1])
     listed = {entry for one in winners for entry in one.ended}

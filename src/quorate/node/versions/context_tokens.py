@@ -1,19 +1,15 @@
-"""Context tokens: what a client hands back with a put, to say what it has seen.
+"""Context tokens: the opaque form in which clients receive a `Context`, and pass it back with a put.
 
-base64url without padding of: version (1 byte) ‖ msgpack of the `Context` ‖ xxh32 of both (4 bytes). The empty context
-is the empty token. (A get of an absent key gives one that names the key and is not empty, since some HTTP clients drop
-empty headers, and a put without a context replaces everything.) Opaque to clients and safe in URLs, headers and shells;
-the checksum is there for truncated and mixed-up tokens and does not authenticate, for a client that may write a key may
-also overwrite it.
+A token is base64url, without padding, of: version (1 byte) ‖ msgpack of the context ‖ xxh32 of both. The checksum
+detects truncated tokens, and is not a signature. The empty context is the empty token. A get of an absent key returns a
+token that is not empty, because some HTTP clients drop empty headers, and a put without a context replaces everything.
 
-Invariants: a token is bounded before anything is decoded; every context that `encode_context` makes, `decode_context`
-accepts; a decoded context is within the ranges of its type. A clock
-with too many entries for a token loses its oldest epochs: a put with it then sees less than its writer did, which may
-leave a sibling and cannot lose a write. The same holds for the actors of `Context.shown` and the operation ids that do
-not fit.
+Invariants:
+- Every token that is encoded can be decoded, and its length is checked before decoding.
+- A context that is too large loses its oldest actors and operation ids. A put with it may leave a sibling, but cannot
+  lose a write.
 
-Rejected: naming the context by a digest and keeping it on the node, because any node must accept any context, also
-after a restart. Refusing to encode a large clock, because its key could not be read any more.
+Rejected: keeping contexts on the node, because every node must accept every context, even after a restart.
 """
 
 from __future__ import annotations
@@ -56,7 +52,7 @@ def encode_context(context: Context) -> str:
 
 
 def context_token(context: Context) -> bytes:
-    """The token of `context`: equal contexts have equal tokens, at most `CONTEXT_TOKEN_BYTES_MAX` long."""
+    """Encode `context` in at most `CONTEXT_TOKEN_BYTES_MAX` bytes. Equal contexts have equal tokens."""
     clock = context.clock
     if not clock and not context.key_hash:
         return b""
@@ -74,7 +70,7 @@ def context_token(context: Context) -> bytes:
 
 
 def decode_context(token: str | bytes) -> Context:
-    """The context in `token`; raises `CallerError` if it is not a token that a node made."""
+    """The context in `token`. Raises `CallerError` if no node has made this token."""
     if not token:
         return EMPTY_CONTEXT
     if len(token) > CONTEXT_TOKEN_BYTES_MAX:
@@ -93,14 +89,14 @@ def decode_context(token: str | bytes) -> Context:
         raise CallerError(f"malformed context: not of a version that this node knows; {_ADVICE}")
     try:
         context = _decode(payload[1:])
-    except (ValueError, RecursionError):  # Also what is nested too deeply, or holds no UTF-8.
+    except (ValueError, RecursionError):  # This includes too much nesting and invalid UTF-8.
         raise CallerError(f"malformed context: it does not hold a clock and a time; {_ADVICE}") from None
     _check(context)
     return renumbered_context(context) if is_format_1(payload[1:]) else context
 
 
 def _encoded(context: Context, marks: Sequence[ObservedReset]) -> bytes:
-    """Trailing fields that have their defaults are left out, to keep usual tokens short."""
+    """The msgpack of `context` with `marks`. Trailing default fields are omitted, to keep usual tokens short."""
     shown, operations, since, unread = context.shown, context.operations, context.since, context.unread
     fields = (context.clock, context.time, context.key_hash, context.ended, marks, shown, operations, since, unread)
     count = 9 if since or unread else 7 if operations else 6 if shown is not None else 5 if marks else 4
@@ -108,7 +104,7 @@ def _encoded(context: Context, marks: Sequence[ObservedReset]) -> bytes:
 
 
 def _with_marks(context: Context) -> bytes:
-    """The encoded context, with as many of its latest marks as fit into a token, and `PARTIAL` for the rest."""
+    """Encode `context` with as many of its latest observed resets as fit into a token. `PARTIAL` replaces the rest."""
     marks = sorted(context.marks, key=lambda mark: (-mark.time, mark.actor, mark.run))
     while True:
         encoded = _encoded(context, marks)

@@ -1,4 +1,8 @@
-"""Contexts: what a client has seen of a key."""
+"""Builds the contexts that gets and puts return, and adjusts the ones that clients pass back.
+
+Beyond a clock, a context must account for writes that have several dots (retries and second rounds), and for expired
+values that its reader was not shown.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,7 @@ from quorate.node.versions.losers import unmarked
 
 
 def context_of(record: Record | None, key_hash: int = 0) -> Context:
-    """What someone who reads `record` has seen: a put with this context replaces all of its siblings."""
+    """The context of a read of `record`. A put with it replaces all of the record's siblings."""
     if record is None:
         return EMPTY_CONTEXT
     siblings, elements = record.siblings, record.elements
@@ -43,7 +47,7 @@ def context_of(record: Record | None, key_hash: int = 0) -> Context:
 
 
 def client_context(record: Record, key_hash: int) -> Context:
-    """`context_of` for a client of an always-writable bucket, which may write with it after a second round."""
+    """`context_of`, plus the actors and operation ids of the siblings, for a client of an always-writable bucket."""
     siblings, clock = record.siblings, record.clock
     if len(siblings) != 1 or record.elements:
         return with_shown(context_of(record, key_hash), siblings)
@@ -53,7 +57,7 @@ def client_context(record: Record, key_hash: int) -> Context:
 
 
 def with_shown(context: Context, siblings: list[Sibling]) -> Context:
-    """`context` for a client that has seen `siblings`, and none of the other values in its clock."""
+    """`context` for a client that has read `siblings`, but none of the other writes that its clock covers."""
     clock = context.clock
     if not siblings:
         return Context(clock, context.time, context.key_hash, context.ended, context.marks, () if clock else None)
@@ -64,12 +68,12 @@ def with_shown(context: Context, siblings: list[Sibling]) -> Context:
 
 
 def operations_of(siblings: list[Sibling]) -> tuple[int, ...]:
-    """The operation ids of the latest of them."""
+    """The operation ids of the latest `siblings`, as many as a context can hold."""
     return tuple([one.operation for one in sorted(siblings, key=by_time) if one.operation][-ENDED_MAX:])
 
 
 def without_unread_strings(seen: Context) -> Context:
-    """`seen` with a clock that leaves out `Context.unread`."""
+    """`seen` with its clock lowered below the expired values in `Context.unread`, so that a put leaves them."""
     return replace(seen, clock=before_last_events(seen.clock, seen.unread), unread=()) if seen.unread else seen
 
 
@@ -79,10 +83,10 @@ def before_last_events(clock: VersionVector, actors: tuple[Actor, ...]) -> Versi
 
 
 def without_unseen_rounds(record: Record | None, seen: Context) -> Context:
-    """`seen` without the puts that stand in `record` as second rounds, and whose values its client has never seen.
+    """`seen` without the puts whose values its client never read, but which are in `record` as second rounds.
 
-    A concurrent write had replaced their first rounds before the client read the key. `record` still covers those.
-    Nor has it seen the values that had expired.
+    A concurrent write had replaced their first rounds before the read, so the context covers their blocks by accident.
+    Unread expired values are left out as well.
     """
     seen = without_unread_strings(seen)
     shown = seen.shown
@@ -100,7 +104,7 @@ def without_unseen_rounds(record: Record | None, seen: Context) -> Context:
 
 
 def join_contexts(left: Context, right: Context) -> Context:
-    """What someone has seen who has seen both, of one key."""
+    """The context of a client that has seen both contexts of one key."""
     ended = latest_of(left.ended + right.ended) if right.ended else left.ended
     time, marks = max(left.time, right.time), left.marks + right.marks
     return Context(join(left.clock, right.clock), time, left.key_hash or right.key_hash, ended, marks)
@@ -112,12 +116,11 @@ def _ended_by(siblings: list[Sibling]) -> tuple[int, ...]:
 
 
 def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_hash: int) -> Context:
-    """What the writer of `own`, a sibling of `record`, has seen after its put, if it had seen `seen` before. None: its
-    write has been replaced.
+    """The context to return for a put that wrote the sibling `own` (None: it is already replaced) with the clock
+    `seen`.
 
-    All that `record` knows but the siblings that the writer was never shown, so that it does not replace them next
-    time. A version vector can say that, since a sibling is the last event of its actor (`actor.unobstructed`); and who
-    sees an event sees all that it had replaced.
+    It covers all of `record` except the siblings that the writer has never read, so that the next put leaves them too.
+    A version vector can express this because each sibling is its actor's latest write (`actor.unobstructed`).
     """
     if own is not None:
         seen = {**seen, own.actor: own.counter}
@@ -140,8 +143,7 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
 
 
 def with_all_attempts(record: Record, seen: Context) -> Context:
-    """`seen`, with all siblings that are attempts at writes of which it covers one, or the end: each write is one,
-    however often it was retried."""
+    """`seen`, extended to every attempt at a write of which it covers one attempt, or lists the id as ended."""
     siblings = record.siblings
     if len(siblings) < 2 and not seen.ended:
         return seen
@@ -150,7 +152,8 @@ def with_all_attempts(record: Record, seen: Context) -> Context:
     known.update([sibling.operation for sibling in siblings if clock.get(sibling.actor, 0) >= sibling.counter])
     known.discard(0)
     attempts = {}
-    unseen: list[Actor] = []  # A later sibling of such an actor cannot be covered alone (`dynamo.versions.aliases`).
+    # These actors have an unseen sibling, so their later ones cannot be covered (`dynamo.versions.aliases`).
+    unseen: list[Actor] = []
     for sibling, representative in zip(siblings, representatives(siblings), strict=True):
         if clock.get(sibling.actor, 0) < sibling.counter and (
             sibling.operation in known

@@ -1,11 +1,10 @@
-"""The mark of a *beaten* sibling: one that has lost under last-write-wins, and stays in the record for its ids.
+"""Flags *losers*: siblings that have lost under last-write-wins, but stay in the record for their operation ids.
 
-If the record dropped it, two things would be lost with it:
+Readers see only the winner. The next write replaces both, and takes over the ids. Dropping a loser would lose two
+facts:
 
-- The retries that it lists (`Sibling.ended`). A first attempt from a node with a fast clock would beat a later delete.
-- That its own write has lost by time. A retry would take it for replaced, although the winner may be an older write.
-
-Readers go by the winner. The next write replaces both, and takes over the ids.
+- The retries that it has ended. A late first attempt from a node with a fast clock would then beat a later delete.
+- That it lost by time. Its retry would seem replaced, although the winner may really be the older write.
 
 Rejected: the winner inherits the ids. A write that replaces the winner on another replica would drop them again.
 """
@@ -20,8 +19,7 @@ from quorate.base.limits import ENDED_CEILING
 from quorate.dynamo.versions.record import Sibling
 
 LOSER: Final = 0x7A11ED << 40
-"""The first entry of `Sibling.ended`, because a further field would change the encoding of every record. It has the
-prefix of derived names, which no client's id has."""
+"""The flag is the first entry of `Sibling.ended`. It has the prefix of derived ids, which no client's id has."""
 
 
 def is_loser(sibling: Sibling) -> bool:
@@ -44,7 +42,7 @@ def unmarked(sibling: Sibling) -> Sibling:
 
 
 def without_losers(siblings: list[Sibling]) -> list[Sibling]:
-    """Those that are not beaten. All, if the winner is gone and `resolve_last_write_wins` has not run yet."""
+    """The siblings that are not losers. If there are only losers, all are returned: the next winner is among them."""
     if len(siblings) < 2:
         return siblings
     return [one for one in siblings if not is_loser(one)] or siblings

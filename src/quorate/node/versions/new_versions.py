@@ -1,11 +1,7 @@
-"""New versions of records: what a put or a write of elements makes of the record that this node holds.
+"""Builds the new record for a put, a retry, a second round, or a write of elements, on the node that coordinates it.
 
-The marker beside each record says for which actors this store vouches. `dynamo.versions.actor` says when a put may go
-on with one of them, and when it needs a new one.
-
-A put without a context replaces everything that this store holds, and so does every put of a last-write-wins bucket,
-where the later write wins: its time is later than all that is known here. With a context, the elements stay that this
-does not cover, in such a bucket as in all others.
+This extends `dynamo.versions.new_versions`. A put with a context leaves the elements that the context does not cover,
+even in a last-write-wins bucket.
 """
 
 from __future__ import annotations
@@ -90,8 +86,8 @@ from quorate.node.versions.losers import is_loser, without_losers
 from quorate.node.versions.write_rules import HEALTHY, Rules
 
 FirstRound = tuple[bytes, Context, Record | None]
-"""What a put sent in its first round, what nodes hold beside it (`dynamo.quorum.second_round`), and the reset of their
-large collections (`node.pages.conflicts.reset_of`)."""
+"""The outcome of a put's first round: the record that was sent, what the replicas hold beside it, and the observed
+reset of their paged collections (`node.pages.conflicts.reset_of`)."""
 
 _NO_TOTALS: Final = (
     "the context cannot carry all counters of this key, and this node holds another version of them, so increments "
@@ -107,8 +103,7 @@ _TAKEN: Final = "another client has taken or changed its value in the meantime"
 
 
 class Redo:
-    """A put whose second round has to do it once more. `keeps`: the elements stay that this does not cover; None:
-    none."""
+    """A put that its second round must write again. Elements that `keeps` does not cover stay; with None, none do."""
 
     def __init__(self, own: Sibling, seen: Context, keeps: VersionVector | None) -> None:
         self.own = own
@@ -119,7 +114,8 @@ class Redo:
 def _result_beside_others(
     old: Record | None, new: Record, actor: Actor, replaced: VersionVector, name: int, since: int
 ) -> PutResult:
-    """The result of a put by `actor` that leaves other siblings or elements. Raises `CallerError` for too many."""
+    """The result of a put by `actor` that leaves other siblings or elements. Raises `CallerError` for too many
+    siblings."""
     limit_siblings(old, new)
     own = next(sibling for sibling in new.siblings if sibling.actor == actor)
     return PutResult(context_after_put(new, replaced, own, name, since), len(new.siblings))
@@ -135,7 +131,8 @@ def _result_of_retry(record: Record, seen: Context | None, done: Sibling | None,
 
 
 def _ended_before(record: Record, marker: int, request: PutRequest, name: int) -> Coordinated:
-    """A retry of a write that was done and then replaced. Raises `CallerError` if it is not marked as one."""
+    """The outcome of a retry whose write was done and then replaced. Raises `CallerError` unless it is marked as a
+    retry."""
     if not request.repeated:
         raise CallerError(ENDED)
     seen = None if request.context is None else without_unseen_rounds(record, request.context)
@@ -143,15 +140,16 @@ def _ended_before(record: Record, marker: int, request: PutRequest, name: int) -
 
 
 def _is_named(own: Sibling, here: Record, told: Context) -> bool:
-    """True if a write that has read the value or tombstone `own` has named it (`unfinished_puts`)."""
+    """True if a later write has read `own` and listed its derived id as ended (`unfinished_puts`)."""
     names = (name_of_dot(own.actor, own.counter), name_of_operation(own.operation))
     return any(name in told.ended or lists_as_ended(here, name) for name in names)
 
 
 def _has_lost(here: Record, new: Record, told: Context, last_write_wins: bool) -> bool:
-    """True if no write that counts has replaced a put that is gone `here`. `new`: without what the put must replace.
+    """True if a put is gone from `here` although no write has knowingly replaced it. `new` lacks what the put must
+    replace.
 
-    It has then lost by its time to a value that it now removes, or to a late attempt that such a value has ended.
+    The put has then lost by time to a value that it must replace, or to a late attempt that such a value has ended.
     """
     if all(map(is_loser, new.siblings)):
         return last_write_wins and bool(here.siblings) and told.time < context_of(here).time
@@ -160,21 +158,21 @@ def _has_lost(here: Record, new: Record, told: Context, last_write_wins: bool) -
 
 
 def _without_old_retries(new: Record, dot: Dot, now_ms: int, rules: Rules) -> Record:
-    """Only the new event `dot` may change its list."""
+    """`new`, with retries that are no longer needed dropped from the list of its new sibling `dot`."""
     siblings = [with_needed_retries(one, now_ms, rules) if one.dot == dot else one for one in new.siblings]
     return Record(new.clock, siblings, new.elements)
 
 
-def _with_origin(made: Coordinated, origin: tuple[int, ...]) -> Coordinated:
-    """Give the new value in `made`, which is the latest, an origin with its stamp (`node.expiry.origins`)."""
+def _with_origin(made: Coordinated, kept: KeptExpiry) -> Coordinated:
+    """Give the new value in `made` the origin and stamp of the expiry that it keeps (`node.expiry.origins`)."""
     record = decode_record(made[1])
     new = winner(record.siblings)
-    siblings = [replace(one, deleted=origin) if one is new else one for one in record.siblings]
+    siblings = [one.with_origin(kept.origin, kept.stamp or ()) if one is new else one for one in record.siblings]
     return made[0], encode_record(Record(record.clock, siblings, record.elements)), made[2], made[3], made[4]
 
 
 def _as_later_round(made: Coordinated) -> Coordinated:
-    """Give the new sibling in `made` the second number of its block, which shows that it had another dot before."""
+    """Give the new sibling in `made` the second counter of its block, which shows that it had another dot before."""
     result, record = made[0], decode_record(made[1])
     new = winner(record.siblings)
     if not new.operation or is_later_attempt(new):
@@ -199,17 +197,15 @@ class NodeVersions(NewVersions):
         self,
         key: bytes,
         found: Previous,
-        request: PutRequest,
+        request: PutRequest,  # type: ignore[override]
         ttl_ms: int,
         last_write_wins: bool,
         rules: Rules = HEALTHY,
     ) -> Coordinated:
-        """Make the record that `request` leads to. Nothing is written yet.
+        """Apply `request` to the record that was `found`, without storing anything. `ttl_ms` is the bucket's TTL.
 
-        `ttl_ms`: the lifetime of values that have none of their own. `rules`: for a context that spares expired values,
-        and for a long list of retries.
-        Raises `Overloaded` if no epoch is at hand, and `CallerError` for the context of another key, the operation id
-        of another write, or too many siblings or expired values.
+        Raises `Overloaded` if no epoch is reserved. Raises `CallerError` for another key's context, another write's
+        operation id, or too many siblings or expired values.
         """
         record, marker, _ = found
         seen, operation, delete = request.context, request.operation, request.delete
@@ -248,16 +244,16 @@ class NodeVersions(NewVersions):
 
     def _kind_and_expiry(self, key: bytes, request: PutRequest, ttl_ms: int, replaces_all: bool) -> tuple[int, int]:
         if request.delete:
-            is_backdated = (
-                not replaces_all and self._view.bucket_of(key).converting
-            )  # See `node.buckets.conversion_rules`.
+            # Deletes with a context are backdated during a conversion (`node.buckets.conversion_rules`).
+            is_backdated = not replaces_all and self._view.bucket_of(key).converting
             return TOMBSTONE, self._clock.wall_ms() if is_backdated else 0
         now_ms = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0
         kind, expiry_ms = request.lifetime(ttl_ms, now_ms)
         return as_blind(kind) if request.context is None else kind, expiry_ms
 
     def _expiry_to_keep(self, record: Record | None, seen: Context) -> KeptExpiry:
-        """If this store lacks what the writer has seen, the lifetime that the writer has read is the better one."""
+        """The expiry that a KEEPTTL put keeps. Empty if this replica is behind the writer, whose own expiry is then
+        used."""
         if record is None or not descends(record.clock, seen.clock):
             return KeptExpiry()
         return expiry_to_keep(record, self._clock.wall_ms())
@@ -293,10 +289,11 @@ class NodeVersions(NewVersions):
             elements,
             rules,
         )
-        return _with_origin(made, kept.stamped_origin())
+        return _with_origin(made, kept)
 
     def _checked(self, record: Record | None, seen: Context, last_write_wins: bool) -> Context:
-        """The context with which a put is made. Raises `CallerError`."""
+        """`seen`, extended to end the unfinished puts that it has read. Raises `CallerError` if it cannot reset
+        counters exactly."""
         if seen.marks or (record is not None and record.elements):
             self._refuse_inexact(record, seen)
         return with_puts_read(record, seen, self._clock.wall_ms(), last_write_wins)
@@ -312,10 +309,10 @@ class NodeVersions(NewVersions):
     def _done_again(
         self, record: Record, marker: int, done: Sibling, request: PutRequest, name: int, replaces_all: bool
     ) -> Coordinated:
-        """A retry of what this store holds already, as `done`: no second write.
+        """The outcome of a retry whose value this replica already holds, as `done`.
 
-        Earlier attempts may be under way, and go on as new events. So the event that is acknowledged names the
-        operation, for whoever replaces it to end them all.
+        Earlier attempts may still arrive with other dots. So the acknowledged sibling lists its own operation as ended,
+        and the write that replaces it ends them all.
         """
         operation = request.operation
         seen = None if request.context is None else without_unseen_rounds(record, request.context)
@@ -345,9 +342,9 @@ class NodeVersions(NewVersions):
         keeps_elements: VersionVector | None,
         rules: Rules = HEALTHY,
     ) -> Coordinated:
-        """Add an event of this store to the record that was `found`, for a writer that has seen `seen`.
+        """Add a sibling to the record that was `found`, for a writer with the context `seen`. `name` is the key's hash.
 
-        `keeps_elements`: if it replaces all siblings, but only the elements that this covers.
+        With `keeps_elements`, the put replaces all siblings, but only the elements that this clock covers.
         """
         record, marker, previous_digest = found
         context = here = context_of(record)
@@ -386,21 +383,24 @@ class NodeVersions(NewVersions):
         return result, encode_record(new), marker, previous_digest, replaces_all
 
     def _with_marks(self, record: Record | None, new: Record, context: Context, dot: Dot, time: int) -> Record:
-        """`new`, with marks for the sums that its event has reset in `record`."""
+        """`new`, with observed resets for the counter shards that the put has removed from `record`."""
         before = () if record is None else record.elements
         if before or context.marks:
             return Record(new.clock, new.siblings, with_observed_resets(before, new.elements, context.marks, dot, time))
         return new
 
     def _timed(self, ended: tuple[int, ...]) -> tuple[int, ...]:
-        """`ended` for a retry that is written now."""
+        """`ended`, followed by the current time, which a retry adds to its list (`node.retries.retention`)."""
         return (*ended, time_of_retry(self._clock.wall_ms()))
 
     def second_round(
         self, key: bytes, found: Previous, body: bytes, told: Context, last_write_wins: bool
     ) -> Coordinated | Redo:
-        """Make the record with which a put goes into its second round. Raises `CallerError` if somebody has replaced
-        another attempt at it."""
+        """Build the record for a put's second round. `body` is what the first round sent, and `told` what the replicas
+        reported.
+
+        Raises `CallerError` if another write has replaced an attempt at this put, so that its outcome is unknown.
+        """
         record, marker, _ = found
         sent = decode_record(body)
         own, name = sent.siblings[0], key_hash(key)
@@ -421,9 +421,8 @@ class NodeVersions(NewVersions):
         if event is not None:
             elements = sent.elements
             marks = told.marks
-            may_lose = (
-                event.time <= told.time or self._view.bucket_of(key).converting
-            )  # See `node.buckets.conversion_rules`.
+            # During a conversion, the put could lose to any value (`node.buckets.conversion_rules`).
+            may_lose = event.time <= told.time or self._view.bucket_of(key).converting
             if may_lose or not set(told.ended).issubset(event.ended) or marks:
                 event = replace(event, operation=own.operation, ended=latest_of(event.ended + told.ended))
                 after = max(event.time, told.time, context_of(here).time)
@@ -432,9 +431,10 @@ class NodeVersions(NewVersions):
                 elements = with_observed_resets(elements, kept, marks, event.dot, event.time) if marks else elements
             new = sync(here, Record({**seen.clock, event.actor: event.counter}, [event], elements))
         else:
-            # It has been replaced here. What it had to replace goes with it, unless that is later than all there is.
+            # The put is already replaced here. Remove what it had to replace, or write it again if that is the latest
+            # value.
             new = sync(here, Record(seen.clock, [], sent.elements))
-            has_lost = _has_lost(here, new, told, last_write_wins)  # Later changes of elements then stay.
+            has_lost = _has_lost(here, new, told, last_write_wins)  # If it has lost, later changes of elements stay.
             if has_lost or context_of(here).time <= told.time or not (new.siblings or new.elements):
                 if not is_taken:
                     return Redo(own, seen, before_each(kept, seen.clock) if kept or has_lost else None)
@@ -444,7 +444,7 @@ class NodeVersions(NewVersions):
                     or not descends(here.clock, told.clock)
                 ):
                     raise CallerError(_TAKEN)
-                new = here  # The taker has replaced all that this put had to.
+                new = here  # The write that took its value has replaced all that this put had to.
         if last_write_wins:
             new = resolve_last_write_wins(new, True)
         operations = operations_of([one for one in new.siblings if one.operation == own.operation])
@@ -462,18 +462,17 @@ class NodeVersions(NewVersions):
         return made[0], made[1], made[2], NO_PREVIOUS, False
 
     def _gone_on(self, event: Sibling, marker: int, after: int, known: VersionVector) -> tuple[Sibling, int]:
-        """`event` of a put from here as one that is later than `after`, and the marker beside it.
+        """A copy of the sibling `event` with a new dot and a time later than `after`, and the record's new marker.
 
-        It has the next number of its put if this store can vouch for that: not if the event is another node's, which
-        the client had asked first; and not if its actor has changed elements since, of which the later events are
-        `known`.
+        It gets the next counter of its block if this store can vouch for that. It gets a new actor if another node
+        wrote it, or if `known` shows that its actor has written elements since.
         """
         actor, counter = event.actor, event.counter + 1
         vouched = vouches(marker, self._epochs.floor, self._member)
         own = member_of(actor) == self._member
         used = end_of_block(event.counter) < counter or known.get(actor, 0) >= counter
         if not (vouched and own) or marker > actor or used:
-            actor, counter = self._epochs.mint(), 2  # As `_as_later_round`.
+            actor, counter = self._epochs.mint(), 2  # Counter 2 shows that the write had another dot before.
             if not vouched:
                 marker = actor
         time = self._hybrid_clock.tick(self._clock.wall_ms(), after)
@@ -488,10 +487,10 @@ class NodeVersions(NewVersions):
         size_bytes: int = -1,
         early_time: int = 0,
     ) -> tuple[RecordWrite, int]:
-        """Begin an event that applies `requests` to the record that was `found`. Also returns its marker.
+        """Begin one write that applies `requests` to the record that was `found`. Also returns the record's marker.
 
-        `paging`: the key's pages and the fanout. `size_bytes`: of the record as it is stored; -1: not known.
-        `early_time`: as in `time_of_event`. Raises `Overloaded` if no epoch is at hand, `StorageError`.
+        `paging` is the key's pages and their fanout, and `size_bytes` the size of the stored record (-1: unknown). For
+        `early_time`, see `time_of_event`. Raises `Overloaded` if no epoch is reserved, and `StorageError`.
         """
         record, marker, _ = found
         changes = [change for changes in requests for change in changes]
@@ -500,7 +499,7 @@ class NodeVersions(NewVersions):
         actor, marker = self.actor_of(record, marker, minted)
         now_ms = self._clock.wall_ms()
         if record is not None and record.siblings and any(map(_spares_strings, changes)):
-            # The strings that a patch spares must stay the last events of their actors.
+            # An expired string that the edit leaves must remain its actor's latest write, so avoid those actors.
             spared = [one.actor for one in spared_strings(record, now_ms, rules)]
             if actor in spared:
                 seen = {other: counter for other, counter in record.clock.items() if other not in spared}
@@ -509,17 +508,19 @@ class NodeVersions(NewVersions):
         return RecordWrite(paging[0], record, changes, (actor, time, now_ms), rules, paging[1], size_bytes), marker
 
     def time_of_event(self, record: Record | None, now_ms: int, early_time: int) -> int:
-        """The present HLC time, or if possible the `early_time` of a conditional write (0: none)."""
+        """The HLC time for a write of elements: the `early_time` of a conditional write if it is usable, otherwise
+        now."""
         if early_time and can_follow(record, early_time, now_ms):
             return early_time
         return self._hybrid_clock.tick(now_ms, context_of(record).time)
 
     def time_after(self, time: int) -> int:
-        """An HLC time for an event that follows one at `time`."""
+        """A new HLC time that is later than `time`."""
         return self._hybrid_clock.tick(self._clock.wall_ms(), time)
 
     def actor_of(self, record: Record | None, marker: int, minted: Actor = 0) -> tuple[Actor, int]:
-        """The actor to go on with, and the marker. `minted`: a new actor that no stored or sent event has."""
+        """The actor for a write of elements, and the record's marker. `minted` is an unused actor to prefer to a new
+        one."""
         if record is None or not vouches(marker, self._epochs.floor, self._member):
             marker = minted if vouches(minted, self._epochs.floor, self._member) else self._epochs.mint()
         elif record.clock.get(marker, 0) > COUNTER_MAX:

@@ -1,4 +1,7 @@
-"""What a write has to know of its bucket and its cluster, and how long it expects other nodes' writes to take."""
+"""What a write must know about its bucket, and about which replicas its coordinator can reach.
+
+Writes use this to decide how long expired values and ids of retries must stay in a record.
+"""
 
 from __future__ import annotations
 
@@ -8,12 +11,13 @@ from typing import Final
 from quorate.node.peers.lost_contacts import Loss
 
 EXPIRED_KEPT_MS: Final = 600_000
-"""How long an expired generation stays beside the next one while all replicas are reachable. That is the time for a
-longer lifetime to arrive."""
+"""How long an expired key epoch stays beside the next one if all replicas are reachable, in case its TTL was
+extended."""
 SUPERSEDED_KEPT_MS: Final = 10_000
-"""The same for a generation whose successor has expired too. It is the time limit of a write to another region."""
+"""How long an expired key epoch stays if its successor has expired too. It equals the timeout of a cross-region
+write."""
 NOTICED_WITHIN_MS: Final = 3_000
-"""The time in which a node notices that a replica in its region is cut off."""
+"""The time within which a node notices that a replica in its region is unreachable."""
 
 
 class Rules:
@@ -32,35 +36,37 @@ class Rules:
     def __init__(self, ttl_ms: int = 0, linear: bool = False, apart_since_ms: int = 0) -> None:
         self.ttl_ms = ttl_ms
         self.linear = linear
-        """Nothing is concurrent: the bucket has `conflicts=none`."""
+        """True in a `conflicts=none` bucket, where no writes are concurrent."""
         self.last_write_wins = False
         self.apart_since_ms = apart_since_ms
-        """Since when (Unix milliseconds) a replica is out of touch, and may know a longer lifetime; 0: none is."""
+        """The Unix time since which a replica has been unreachable, and may have extended a TTL. 0 if all are
+        reachable."""
         self.misses_member = False
-        """Some member is unreachable, which need not be a replica of the key."""
+        """True if any member is unreachable, even one that is not a replica of the key."""
         self.has_other_regions = False
-        """The key has replicas there, so an acknowledged change of its lifetime may still be under way."""
+        """True if the key has replicas in other regions, from which an acknowledged change of its TTL may still
+        arrive."""
         self.contact_changed_ms = 0
-        """When (Unix milliseconds) the coordinator last gained or lost contact with a member."""
+        """The Unix time at which the coordinator last gained or lost contact with a member."""
         self.lost_contact_ms = 0
-        """When it last lost contact with one."""
+        """The Unix time at which the coordinator last lost contact with a member."""
         self.losses: Callable[[], list[Loss]] = list
-        """Of contact with the key's replicas. Few writes need them."""
+        """Returns the recent losses of contact with the key's replicas. It is lazy because few writes need them."""
 
     @property
     def under_way_ms(self) -> int:
-        """How long after another node's write this one has either received it, or lost contact with a replica."""
+        """The time after another node's write within which this node either receives it or notices a lost replica."""
         return SUPERSEDED_KEPT_MS if self.has_other_regions else NOTICED_WITHIN_MS
 
     @property
     def known_until_ms(self) -> int:
-        """Until when (Unix milliseconds) a replica that is out of touch may have received writes; 0: none is."""
+        """The Unix time until which an unreachable replica may have received writes. 0 if all are reachable."""
         return max(self.apart_since_ms, self.lost_contact_ms) if self.apart_since_ms else 0
 
     def in_touch_ms(self, now_ms: int) -> int | None:
-        """For how long all replicas have been reachable. None: one may be cut off."""
+        """How long all replicas have been reachable, or None if one may be unreachable."""
         return None if self.apart_since_ms else now_ms - self.contact_changed_ms
 
 
 HEALTHY: Final = Rules()
-"""Of one region whose replicas are all reachable. Do not change it."""
+"""The rules for a single region whose replicas are all reachable. Do not modify this object."""
