@@ -24,7 +24,7 @@ class Deliveries:
     def open(
         self, request: PutRequest, reply: Callable[[Any], None], incarnation: int, ring_version: int
     ) -> tuple[PutRequest, Callable[[Any], None]]:
-        """Label `request` with a new `Delivery`, and wrap `reply` so that calling it marks the write as answered."""
+        """Label `request` with a new `Delivery`, and wrap `reply` so that calling it closes the delivery."""
         self._last = number = self._last + 1
         key = (request.bucket, request.key)
         numbers = self._open.setdefault(key, [])

@@ -23,7 +23,7 @@ def change_register_expiry(
             reply(result)
             return
         before = result.before
-        assert before is not None, "a change of the lifetime tells what there was"
+        assert before is not None, "a TTL change returns the previous value"
         reply(ExpiryResult(before.siblings, before.collection, result.done))
 
     # GETEX is conditional because only then does its completion record keep the value that a repeat must return.

@@ -168,7 +168,7 @@ class RegisterVotes:
             try:
                 self._advance()
             except StorageError as error:
-                log.debug("the disk has failed, which fences the node: it goes on abstaining (%s)", error)
+                log.debug("the disk has failed, so the node is read-only and keeps abstaining (%s)", error)
 
     def _advance(self) -> None:
         """Take the next step towards voting again, if it is possible now. Raises `StorageError`."""
@@ -182,7 +182,7 @@ class RegisterVotes:
         elif version > self._forgotten:
             self._bootstrap.begin(self._damaged)
             self._note(None)
-            log.info("voting again on keys of conflicts=none buckets, as soon as their copies are filled")
+            log.info("this node will vote on keys of conflicts=none buckets again after it has bootstrapped")
         else:
             self._renew(version)
 

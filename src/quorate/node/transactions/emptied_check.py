@@ -99,7 +99,7 @@ class EmptiedCheck:
             if self._note.version:
                 self._advance()
         except StorageError as error:
-            log.debug("the disk has failed, which fences the node: it goes on abstaining (%s)", error)
+            log.debug("the disk has failed, so the node is read-only and keeps abstaining (%s)", error)
 
     def _advance(self) -> None:
         """Ask the members, update the note, and drop it when it is no longer needed. Raises `StorageError`."""

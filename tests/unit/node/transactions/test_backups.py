@@ -34,14 +34,14 @@ def pause(cluster: TransactionCluster, nodes: list[int]) -> None:
         cluster.nodes[node].backup_pause.freeze()
 
 
-@pytest.commit_record.parametrize(("step", "expected"), [(COMMIT, []), (APPLY, [-3, 3])])
+@pytest.mark.parametrize(("step", "expected"), [(COMMIT, []), (APPLY, [-3, 3])])
 def test_a_restore_resolves_an_intent_by_its_primary(step: int, expected: list[int]) -> None:
     cluster = TransactionCluster()
     cluster.interrupt(1, step)
     assert balances([copy_of(cluster, node) for node in (2, 3)]) == expected
 
 
-@pytest.commit_record.parametrize("delay_ms", range(0, 14, 2))
+@pytest.mark.parametrize("delay_ms", range(0, 14, 2))
 def test_no_transaction_changes_a_copy_during_the_pause(delay_ms: int) -> None:
     """The coordinator is not paused, as if the backup could not reach it."""
     cluster = TransactionCluster()

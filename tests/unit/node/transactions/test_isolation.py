@@ -17,7 +17,7 @@ def cluster() -> TransactionCluster:
     return TransactionCluster()
 
 
-@pytest.commit_record.slow
+@pytest.mark.slow
 def test_contending_transfers_all_succeed_and_no_reader_sees_half(cluster: TransactionCluster) -> None:
     transfer = [["MULTI"], *TRANSFER, ["EXEC"]]
     read, read_in_multi = [["MGET", "b:x", "c:y"]], [["MULTI"], ["GET", "c:y"], ["GET", "b:x"], ["EXEC"]]
@@ -29,14 +29,14 @@ def test_contending_transfers_all_succeed_and_no_reader_sees_half(cluster: Trans
     assert cluster.counter("transaction_commits") == 160 and cluster.counter("transaction_retries")
 
 
-@pytest.commit_record.slow
+@pytest.mark.slow
 def test_transactions_and_plain_writes_do_not_starve_each_other(cluster: TransactionCluster) -> None:
     plain = [[["INCR", key]] for key in ("b:x", "c:y") for _ in range(3)]
     rounds(cluster, 30, *plain, *[[["MULTI"], *TRANSFER, ["EXEC"]]] * 3, [["MGET", "b:x", "c:y"]])
     assert cluster.client(1).call("MGET", "b:x", "c:y") == [b"%d" % (90 - 270), b"%d" % (90 + 270)]
 
 
-@pytest.commit_record.extended
+@pytest.mark.extended
 def test_moved_jobs_are_neither_lost_nor_repeated() -> None:
     cluster = TransactionCluster()
     cluster.client(1).call("RPUSH", "b:todo", *range(45))
@@ -46,7 +46,7 @@ def test_moved_jobs_are_neither_lost_nor_repeated() -> None:
     assert sorted(cluster.client(2).call("LRANGE", "c:doing", 0, -1)) == jobs
 
 
-@pytest.commit_record.extended
+@pytest.mark.extended
 def test_blocking_pops_on_several_keys_take_each_element_once(cluster: TransactionCluster) -> None:
     cluster.client(1).multi([["RPUSH", "b:high", *range(10)], ["RPUSH", "c:low", *range(10, 30)]])
     replies = rounds(cluster, 5, *[[["BLPOP", "b:high", "c:low", 0]]] * 6)
@@ -55,7 +55,7 @@ def test_blocking_pops_on_several_keys_take_each_element_once(cluster: Transacti
     assert all(found == sorted(found) for found in taken)
 
 
-@pytest.commit_record.slow
+@pytest.mark.slow
 def test_commands_on_several_keys_are_never_seen_in_part(cluster: TransactionCluster) -> None:
     keys = ["b:1", "b:2", "c:3"]
     writers = [[["MSET", *[word for key in keys for word in (key, value)]]] for value in "pq"]
@@ -67,7 +67,7 @@ def test_commands_on_several_keys_are_never_seen_in_part(cluster: TransactionClu
     assert all(len(set(values)) == 1 for values in read)
 
 
-@pytest.commit_record.slow
+@pytest.mark.slow
 def test_a_moved_value_is_always_in_exactly_one_place(cluster: TransactionCluster) -> None:
     cluster.client(1).multi([["SADD", "b:s", "m"], ["SET", "b:k", "v"]])
     there_and_back = [["SMOVE", "b:s", "c:s", "m"], ["SMOVE", "c:s", "b:s", "m"]]
@@ -78,8 +78,8 @@ def test_a_moved_value_is_always_in_exactly_one_place(cluster: TransactionCluste
     assert set(in_sets) == set(in_keys) == {1}
 
 
-@pytest.commit_record.sample(1)
-@pytest.commit_record.parametrize("exists", [False, True])
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("exists", [False, True])
 def test_exactly_one_of_two_clients_that_watch_each_others_key_commits(
     cluster: TransactionCluster, exists: bool
 ) -> None:
@@ -161,7 +161,7 @@ def test_past_a_limit_nothing_is_written(cluster: TransactionCluster, monkeypatc
     assert client.call("EXISTS", *keys) == 0
 
 
-@pytest.commit_record.slow
+@pytest.mark.slow
 def test_commands_with_too_many_keys_to_reserve_keep_working(cluster: TransactionCluster) -> None:
     client, keys = cluster.client(1), [f"b:{at}" for at in range(limits.ATOMIC_COMMAND_KEYS_MAX + 1)]
     client.call("MSET", keys[0], 1, keys[-1], 2)

@@ -22,9 +22,9 @@ def filled(pattern: str, key: str, random: Random) -> list[Any]:
     return [{"k": key, "N": random.randrange(4 * ELEMENTS_MIN)}.get(word, word) for word in pattern.split()]
 
 
-@pytest.commit_record.extended
-@pytest.commit_record.sample(1)
-@pytest.commit_record.parametrize("family", FAMILIES)
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("family", FAMILIES)
 def test_commands_reply_and_write_as_they_do_alone(family: str) -> None:
     fill, others = FAMILIES[family][0], FAMILIES[family][1].split("|")
     patterns = [fill] * 2 * ELEMENTS_MIN + Random(1).choices([fill, *others], k=150)
@@ -49,8 +49,8 @@ def test_a_script_that_is_stopped_leaves_no_edit() -> None:
     assert client.call("LLEN", "b:k") == len(pushes)
 
 
-@pytest.commit_record.sample(1)
-@pytest.commit_record.parametrize("pattern", ["RPUSH b:k {}", "SADD b:k {}", "HINCRBY b:k {} 1", "ZADD b:k 1 {}"])
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("pattern", ["RPUSH b:k {}", "SADD b:k {}", "HINCRBY b:k {} 1", "ZADD b:k 1 {}"])
 def test_the_work_of_a_command_does_not_grow_with_the_collection(pattern: str, monkeypatch: pytest.MonkeyPatch) -> None:
     sizes: list[int] = []
 

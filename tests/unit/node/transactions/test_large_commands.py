@@ -42,9 +42,9 @@ def lose_every_race(cluster: TransactionCluster) -> None:
     cluster.send_steps_by(1, send)
 
 
-@pytest.commit_record.sample(2)
-@pytest.commit_record.parametrize(("command", "after"), [(mset("new"), b"new"), (["DEL", *KEYS], None)])
-@pytest.commit_record.parametrize("step", [COMMIT, APPLY])
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(("command", "after"), [(mset("new"), b"new"), (["DEL", *KEYS], None)])
+@pytest.mark.parametrize("step", [COMMIT, APPLY])
 def test_the_death_of_the_coordinator_leaves_all_or_nothing(
     cluster: TransactionCluster, command: list[str], after: bytes | None, step: int
 ) -> None:
@@ -56,14 +56,14 @@ def test_the_death_of_the_coordinator_leaves_all_or_nothing(
     assert cluster.client(2).call("MGET", *KEYS) == [after if step == APPLY else b"old"] * len(KEYS)
 
 
-@pytest.commit_record.extended
+@pytest.mark.extended
 def test_contending_writers_get_through_and_are_never_seen_in_part(cluster: TransactionCluster) -> None:
     *_, deleted, read = rounds(cluster, 8, [mset("p")], [mset("q")], [["DEL", *KEYS]], [["MGET", *KEYS]])
     assert set(deleted) <= {0, len(KEYS)}
     assert all(len(set(values)) == 1 for values in read)
 
 
-@pytest.commit_record.slow
+@pytest.mark.slow
 def test_a_read_is_of_one_moment_although_a_few_keys_keep_changing(cluster: TransactionCluster) -> None:
     cluster.client(1).call(*mset("0"))
     transfer = [["MULTI"], ["DECR", KEYS[0]], ["INCR", KEYS[-1]], ["EXEC"]]
@@ -71,9 +71,9 @@ def test_a_read_is_of_one_moment_although_a_few_keys_keep_changing(cluster: Tran
     assert {sum(map(int, values)) for values in read} == {0}
 
 
-@pytest.commit_record.extended
-@pytest.commit_record.sample(1)
-@pytest.commit_record.parametrize("busy", [0, 1])
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("busy", [0, 1])
 def test_a_slow_mset_and_the_writer_of_a_busy_key_both_succeed(cluster: TransactionCluster, busy: int) -> None:
     put, scheduler = cluster.nodes[1].put, cluster.ports[1]
 
@@ -92,7 +92,7 @@ def test_a_slow_mset_and_the_writer_of_a_busy_key_both_succeed(cluster: Transact
     assert set(other.call("MGET", *keys[2:])) == {b"new"}
 
 
-@pytest.commit_record.slow
+@pytest.mark.slow
 def test_if_every_race_is_lost_mset_writes_nothing_and_del_still_works(cluster: TransactionCluster) -> None:
     client = cluster.client(1)
     client.call(*mset("old"))
@@ -133,7 +133,7 @@ def reserve(cluster: TransactionCluster, node: int, key: str, ticket: int) -> li
     return replies
 
 
-@pytest.commit_record.parametrize("dies", [True, False])
+@pytest.mark.parametrize("dies", [True, False])
 def test_a_long_reservation_ends_with_its_node(cluster: TransactionCluster, dies: bool) -> None:
     for key in KEYS:
         reserve(cluster, 1, key, 1)
@@ -146,8 +146,8 @@ def test_a_long_reservation_ends_with_its_node(cluster: TransactionCluster, dies
     assert all(rivals) == dies
 
 
-@pytest.commit_record.parametrize("node", [1, 2, 3])
-@pytest.commit_record.parametrize("command", [("SET", 1), ("INCR",), ("HSET", "f", 1), ("RPUSH", 1)])
+@pytest.mark.parametrize("node", [1, 2, 3])
+@pytest.mark.parametrize("command", [("SET", 1), ("INCR",), ("HSET", "f", 1), ("RPUSH", 1)])
 def test_a_long_reservation_gives_way_to_a_write(cluster: TransactionCluster, node: int, command: Any) -> None:
     reserve(cluster, 1, KEYS[0], 2)
     cluster.world.run(50)
@@ -158,8 +158,8 @@ def test_a_long_reservation_gives_way_to_a_write(cluster: TransactionCluster, no
     assert not client.has_reply() and client.reply() in (b"OK", 1)
 
 
-@pytest.commit_record.parametrize("node", [1, 2, 3])
-@pytest.commit_record.parametrize("reserved_ms", [0, 550])
+@pytest.mark.parametrize("node", [1, 2, 3])
+@pytest.mark.parametrize("reserved_ms", [0, 550])
 def test_patient_intents_give_way_to_a_write(node: int, reserved_ms: int) -> None:
     """The write may have spent most of its time behind the reservation."""
     cluster, results = TransactionCluster(), list[Any]()
@@ -179,8 +179,8 @@ def test_patient_intents_give_way_to_a_write(node: int, reserved_ms: int) -> Non
     assert client.call("MGET", *KEYS[:2]) == ([b"new", b"new"] if results[0].done else [None, b"other"])
 
 
-@pytest.commit_record.slow
-@pytest.commit_record.parametrize(("add", "pop", "end"), [(["ZADD", 1], "ZMPOP", "MIN"), (["RPUSH"], "LMPOP", "LEFT")])
+@pytest.mark.slow
+@pytest.mark.parametrize(("add", "pop", "end"), [(["ZADD", 1], "ZMPOP", "MIN"), (["RPUSH"], "LMPOP", "LEFT")])
 def test_a_pop_from_many_keys_is_atomic_or_refused(
     monkeypatch: pytest.MonkeyPatch, add: Any, pop: str, end: str
 ) -> None:

@@ -21,8 +21,8 @@ def cluster() -> TransactionCluster:
     return TransactionCluster()
 
 
-@pytest.commit_record.parametrize("coordinator", [1, 2, 3])
-@pytest.commit_record.parametrize(("step", "values"), STEPS)
+@pytest.mark.parametrize("coordinator", [1, 2, 3])
+@pytest.mark.parametrize(("step", "values"), STEPS)
 def test_the_keys_of_a_dead_coordinator_are_usable_at_once(
     cluster: TransactionCluster, coordinator: int, step: int, values: list[Any]
 ) -> None:
@@ -33,7 +33,7 @@ def test_the_keys_of_a_dead_coordinator_are_usable_at_once(
     assert cluster.world.now_ms - began_ms < 500
 
 
-@pytest.commit_record.parametrize(("step", "values"), STEPS)
+@pytest.mark.parametrize(("step", "values"), STEPS)
 def test_intents_and_marks_go_without_any_request(cluster: TransactionCluster, step: int, values: list[Any]) -> None:
     cluster.interrupt(1, step)
     cluster.world.run(2_100)
@@ -43,7 +43,7 @@ def test_intents_and_marks_go_without_any_request(cluster: TransactionCluster, s
     assert cluster.client(2).call("MGET", "b:x", "c:y") == values
 
 
-@pytest.commit_record.parametrize("command", [["DEL", "b:x"], ["PEXPIRE", "b:x", 1], ["SET", "b:x", "other"]])
+@pytest.mark.parametrize("command", [["DEL", "b:x"], ["PEXPIRE", "b:x", 1], ["SET", "b:x", "other"]])
 def test_a_mark_survives_writes_of_the_primary(cluster: TransactionCluster, command: list[Any]) -> None:
     cluster.interrupt(1, APPLY)
     client = cluster.client(2)
@@ -53,7 +53,7 @@ def test_a_mark_survives_writes_of_the_primary(cluster: TransactionCluster, comm
     assert client.call("GET", "c:y") == b"3"
 
 
-@pytest.commit_record.parametrize("primary", [[], [["SET", "b:x", 0, "EX", 100]], [["INCRBY", "b:x", 0]]])
+@pytest.mark.parametrize("primary", [[], [["SET", "b:x", 0, "EX", 100]], [["INCRBY", "b:x", 0]]])
 def test_a_stalled_commit_that_was_aborted_is_not_applied(cluster: TransactionCluster, primary: list[Any]) -> None:
     slow, other = cluster.client(1), cluster.client(2)
     other.multi(primary)
@@ -82,7 +82,7 @@ def test_a_read_does_not_abort_a_stalled_commit(cluster: TransactionCluster) -> 
     assert slow.reply() == [-3, 3]
 
 
-@pytest.commit_record.parametrize("arrives", [False, True])
+@pytest.mark.parametrize("arrives", [False, True])
 def test_a_commit_without_an_answer_is_applied_once(cluster: TransactionCluster, arrives: bool) -> None:
     put, lost, unknown = cluster.nodes[1].put, list[PutRequest](), Failure("unknown", "no answer")
 
@@ -99,7 +99,7 @@ def test_a_commit_without_an_answer_is_applied_once(cluster: TransactionCluster,
     assert cluster.client(2).call("MGET", "b:x", "c:y") == BOTH
 
 
-@pytest.commit_record.parametrize(("step", "names"), [(COMMIT, [b"c:{t}old"]), (APPLY, [b"c:{t}new"])])
+@pytest.mark.parametrize(("step", "names"), [(COMMIT, [b"c:{t}old"]), (APPLY, [b"c:{t}new"])])
 def test_listings_show_what_the_primary_has_decided(cluster: TransactionCluster, step: int, names: list[bytes]) -> None:
     cluster.client(2).call("SET", "c:{t}old", 1)
     cluster.interrupt(1, step, [["SET", "b:x", 1], ["RENAME", "c:{t}old", "c:{t}new"]])
@@ -128,9 +128,9 @@ def test_a_committed_write_does_not_outlive_the_lifetime_that_it_saw(cluster: Tr
     assert client.call("MGET", "b:x") == [b"1"] and client.call("EXISTS", "c:h") == 0
 
 
-@pytest.commit_record.sample(2)
-@pytest.commit_record.parametrize("bucket", ["b", "c"])
-@pytest.commit_record.parametrize(("step", "values"), STEPS[1:3])
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("bucket", ["b", "c"])
+@pytest.mark.parametrize(("step", "values"), STEPS[1:3])
 def test_a_change_of_conflicts_finishes_transactions_first(
     cluster: TransactionCluster, bucket: str, step: int, values: list[Any]
 ) -> None:

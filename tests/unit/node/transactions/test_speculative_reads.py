@@ -50,7 +50,7 @@ def test_a_series_on_the_same_keys_syncs_two_writes_of_each_transaction_and_keep
     assert [len(pending.commit_records) for pending in cluster.pending()] == [1, 1, 1]
 
 
-@pytest.commit_record.parametrize("command", ["LLEN", "LPOP"])
+@pytest.mark.parametrize("command", ["LLEN", "LPOP"])
 def test_only_a_commit_that_pops_leaves_a_receipt(command: str) -> None:
     cluster = TransactionCluster()
     client = cluster.client(1)
@@ -64,8 +64,8 @@ def test_only_a_commit_that_pops_leaves_a_receipt(command: str) -> None:
     assert committed and bool(results) == (command == "LPOP")
 
 
-@pytest.commit_record.sample(2)
-@pytest.commit_record.parametrize(
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(
     ("commands", "replies"),
     [
         (TRANSFER, [7, 23]),
@@ -75,7 +75,7 @@ def test_only_a_commit_that_pops_leaves_a_receipt(command: str) -> None:
         ([("EVAL", "return redis.call('GET', redis.call('GET', KEYS[1]))", 1, "b:pointer")], [b"20"]),
     ],
 )
-@pytest.commit_record.parametrize("watches", [False, True])
+@pytest.mark.parametrize("watches", [False, True])
 def test_outdated_copies_do_not_show(commands: list[Any], replies: list[Any], watches: bool) -> None:
     cluster = TransactionCluster()
     keys = {"b:x": 10, "c:y": 20, "b:pointer": "c:y"}
@@ -96,9 +96,7 @@ def test_outdated_copies_do_not_show(commands: list[Any], replies: list[Any], wa
     assert client.multi(commands) == replies
 
 
-@pytest.commit_record.parametrize(
-    ("expected", "is_written"), [({7: 1}, False), ({7: 129}, True), ({7: 65, 8: 1}, True)]
-)
+@pytest.mark.parametrize(("expected", "is_written"), [({7: 1}, False), ({7: 129}, True), ({7: 65, 8: 1}, True)])
 def test_a_verdict_rules_out_a_version_that_could_still_be_decided(expected: dict[int, int], is_written: bool) -> None:
     def value_of(base: Any, actor: int) -> RegisterValue:
         return RegisterValue(lambda record: (actor, context_of(record).time + 1), FakeClock(), b"\0\0\1bx", base, 0)

@@ -30,9 +30,9 @@ def test_each_key_is_read_once() -> None:
     assert sum(isinstance(message, Read) for _, _, message in cluster.sent) == 20 + 3
 
 
-@pytest.commit_record.extended
-@pytest.commit_record.sample(1)
-@pytest.commit_record.parametrize("kind", ["reads", "writes"])
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("kind", ["reads", "writes"])
 def test_a_write_between_two_runs_does_not_half_show(kind: str) -> None:
     cluster = TransactionCluster()
     client, other = cluster.client(1), cluster.client(2)
@@ -48,7 +48,7 @@ def test_a_write_between_two_runs_does_not_half_show(kind: str) -> None:
     assert client.call("GET", "b:sum") == (b"0" if kind == "writes" else None)
 
 
-@pytest.commit_record.parametrize("turn_ms", [5, -1], ids=["one batch", "a batch that is divided"])
+@pytest.mark.parametrize("turn_ms", [5, -1], ids=["one batch", "a batch that is divided"])
 def test_keys_of_other_clients_do_not_count_against_a_script(monkeypatch: pytest.MonkeyPatch, turn_ms: int) -> None:
     """Scripts that declare the same keys share a batch, and the keys that they use are too many for one."""
     monkeypatch.setattr(limits, "ISOLATED_KEYS_MAX", 8)
