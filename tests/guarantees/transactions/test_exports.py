@@ -199,7 +199,9 @@ def test_a_commit_of_one_replica_stays_whole_if_that_replica_is_lost_meanwhile()
     kept[0]()
     cluster.world.run(5)
     (alone,) = [
-        n for n, node in cluster.nodes.items() if any(one.marks for one in node.storage.registers.open.values())
+        n
+        for n, node in cluster.nodes.items()
+        if any(one.commit_records for one in node.storage.registers.open.values())
     ]
     node = alone % 3 + 1
     number = opened(cluster, node)

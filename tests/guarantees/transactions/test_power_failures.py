@@ -193,7 +193,7 @@ def test_a_replica_that_missed_the_commit_syncs_the_write_that_brings_it() -> No
     story.simulation.wait(lambda: story.cluster.machines[first].node.peers.connected(last), "")
     story.ask(lambda: story.table.command("INCRBY", story.primary, "0"), first)
     story.pass_ms(50)
-    assert (pending_in(story.synced(last, story.primary)) or Pending()).marks
+    assert (pending_in(story.synced(last, story.primary)) or Pending()).commit_records
 
 
 def test_writes_of_one_key_wait_for_no_sync() -> None:

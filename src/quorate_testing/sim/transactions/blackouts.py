@@ -13,7 +13,7 @@ from quorate_testing.sim.faults.kinds import BLACKOUT
 from quorate_testing.sim.faults.scene import Occurrence
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.transactions.dialogue import Table
-from quorate_testing.sim.transactions.leftovers import members_with_needed_marks
+from quorate_testing.sim.transactions.leftovers import members_with_needed_commit_records
 
 PAUSE_MS: Final = 400.0
 """The mean time from a recovery to the next blackout."""
@@ -58,7 +58,7 @@ class Blackouts:
 
     def _await_commit(self, fault: Occurrence, looks: int) -> None:
         """Random times seldom fall between a commit and the resolution of its intents."""
-        if members_with_needed_marks(self._cluster):
+        if members_with_needed_commit_records(self._cluster):
             self._cluster.loop.after_ms(fault.rng.choice((0.0, 2.0)) * fault.rng.random(), partial(self._strike, fault))
         elif looks:
             self._cluster.loop.after_ms(LOOK_INTERVAL_MS, partial(self._await_commit, fault, looks - 1))
@@ -76,7 +76,7 @@ class Blackouts:
         if not self._can_strike():
             return
         rng, present = fault.rng, self._cluster.present()
-        if (marked := members_with_needed_marks(self._cluster)) and rng.chance(0.6):  # The worst case.
+        if (marked := members_with_needed_commit_records(self._cluster)) and rng.chance(0.6):  # The worst case.
             spread_ms, losses = 0.0, {number: "none" if number in marked else "all" for number in present}
         else:
             victims = rng.sample(present, rng.choice((len(present), len(present) // 2 + 1)))

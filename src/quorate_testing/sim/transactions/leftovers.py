@@ -36,7 +36,7 @@ def keys_held_by(cluster: Cluster, coordinator: int) -> list[str]:
     return [b":".join(split_storage_key(key)[1:]).decode() for key in held]
 
 
-def members_with_needed_marks(cluster: Cluster) -> list[int]:
+def members_with_needed_commit_records(cluster: Cluster) -> list[int]:
     """The members that have the mark of a transaction whose writes are still intents."""
     intents = {one.intent.transaction for _, one in _open(cluster) if one.intent and one.intent.write}
     return [
@@ -44,7 +44,9 @@ def members_with_needed_marks(cluster: Cluster) -> list[int]:
         for number, machine in cluster.machines.items()
         if machine.node is not None
         and any(
-            mark.transaction in intents for one in machine.node.storage.registers.open.values() for mark in one.marks
+            mark.transaction in intents
+            for one in machine.node.storage.registers.open.values()
+            for mark in one.commit_records
         )
     ]
 
@@ -57,8 +59,8 @@ def _open(cluster: Cluster) -> list[tuple[bytes, Pending]]:
 def progress(cluster: Cluster, coordinator: int) -> str:
     """How far the transactions of `coordinator` have come. A mark does not show whose it is."""
     pending = [one for _, one in _open(cluster)]
-    marks = {mark.transaction for one in pending for mark in one.marks}
+    commit_records = {mark.transaction for one in pending for mark in one.commit_records}
     intents = {one.intent.transaction for one in pending if one.intent and one.intent.coordinator == coordinator}
     if intents:
-        return AFTER_COMMIT if intents & marks else BEFORE_COMMIT
-    return "with only marks left" if marks else "with nothing stored"
+        return AFTER_COMMIT if intents & commit_records else BEFORE_COMMIT
+    return "with only marks left" if commit_records else "with nothing stored"
