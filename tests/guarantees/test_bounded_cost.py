@@ -9,14 +9,13 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.limits import EXCHANGE_BYTES_MAX, EXCHANGE_RECORD_BYTES_MAX, MIB, RECORD_BYTES_MAX
 from quorate.base.options import NodeOptions
-from quorate.dynamo.quorum import replica
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.repair import exchange as exchange_module
 from quorate.dynamo.repair import exchange_responder
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Record, Sibling
 from quorate.net.messages import PeerMessage
-from quorate.node.listing import listing
+from quorate.node.listing import listing, scanner
 from quorate.node.store import KeysPage, KeysRequest
 from tests.unit.exchange_cluster import damage, exchange, held, plant, record_of
 from tests.unit.small_cluster import SmallCluster, Wire
@@ -66,7 +65,7 @@ def test_one_key_is_found_among_thousands_that_are_gone(dead: Record) -> None:
 @pytest.mark.extended
 @pytest.mark.sources
 def test_pages_end_in_time_whatever_lies_between_two_keys(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replica, "LISTED_RECORDS_MAX", 3)
+    monkeypatch.setattr(scanner, "LISTED_RECORDS_MAX", 3)
     monkeypatch.setattr(listing, "LIST_PAGE_MS", 20)
     cluster = SmallCluster()
     for number in cluster.nodes:

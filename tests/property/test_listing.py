@@ -8,7 +8,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.dynamo.quorum import replica
 from quorate.node.listing import listing
 from quorate.node.store import KeysPage, KeysRequest
 from tests.property.record_states import DEAD, LIVE, STATES

@@ -11,7 +11,6 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from quorate.dynamo.quorum import replica
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.listing import listing
 from quorate.node.store import KeysPage, KeysRequest

@@ -182,7 +182,7 @@ class SmallCluster:
         node.start(lambda: None)
 
     def _close_if_stopped(self, number: int) -> None:
-        if number in self.nodes and self.nodes[number]._stopped:
+        if number in self.nodes and self.nodes[number].has_stopped:
             self.engines[number].close()
 
     def _on_departed(self, number: int) -> None:

@@ -5,16 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from quorate.base.keyspace import canonical_name, slot_of_name
-from quorate.base.limits import SLOTS
+from quorate.base.limits import BYTES_PER_MS_MIN, REQUEST_TIMEOUT_DEFAULT_MS, REQUEST_TIMEOUT_MAX_MS
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.parts import Parts
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.get_operation import GetOperation
+from quorate.dynamo.quorum.jobs import partition_of
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.requests import GetRequest, PutReply
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
+from quorate.dynamo.versions.record import Context
+from quorate.node.crdt.changes import long_write_ms
 from quorate.node.crdt.key_queues import KeyQueues
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.regions.replication import CrossRegionReplication
@@ -29,6 +33,8 @@ class NodeContext:
     """The parts that all subjects share, and the entry points for requests, which `Router` implements."""
 
     queues: KeyQueues
+    coordinator: Coordinator
+    """The coordinator of the plain path."""
 
     def __init__(
         self,
@@ -54,17 +60,38 @@ class NodeContext:
         self.write_holds = WriteHolds(ports.clock)
         self.cross_region = CrossRegionReplication(ports, read_only_mode, view, peers, rings, storage)
         self.late_attempts = LateAttempts(ports, read_only_mode, view, peers, load, storage)
+        self.on_second_round: Callable[[bytes, bytes, Context], None] | None = None
+        """The simulator's checks set this to see the key, record and reported conflict of each second round."""
 
     def place(self, bucket: BucketView, name: bytes, key: bytes) -> tuple[int, Placement]:
         """The partition of a key, and its replicas."""
-        placements = bucket.placements
-        partition = slot_of_name(canonical_name(name, key)) * len(placements) // SLOTS
-        return partition, placements[partition]
+        partition = partition_of(bucket, name, key)
+        return partition, bucket.placements[partition]
+
+    def put_limit_ms(self, request: PutRequest, size_bytes: int, changes: int) -> int:
+        """The client's time limit for a write, or else this node's, which is longer for a large one."""
+        default_ms = self.ports.options.request_timeout_ms
+        if default_ms > REQUEST_TIMEOUT_DEFAULT_MS and request.operation:
+            # Other nodes derive the age of a retry from the time that is left, so all must assume the same limit.
+            default_ms = REQUEST_TIMEOUT_DEFAULT_MS
+        default_ms += size_bytes // BYTES_PER_MS_MIN
+        if changes:
+            default_ms = long_write_ms(default_ms, changes)
+        return min(request.timeout_ms or default_ms, REQUEST_TIMEOUT_MAX_MS)
+
+    def waited_ms(self, request: PutRequest, left_ms: int) -> int:
+        """How much of the time limit of `request` has passed."""
+        return max(0, self.put_limit_ms(request, len(request.value), 0) - left_ms)
+
+    def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
+        """Prepare a get that this node coordinates, for callers that need each replica's answer."""
+        raise NotImplementedError
 
     def get(self, request: GetRequest, reply: Callable[[Any], None], remaining_ms: int = 0) -> None:
         raise NotImplementedError
 
     def put(self, request: PutRequest, reply: PutReply, remaining_ms: int = 0, caught_up: bool = False) -> None:
+        """`caught_up` is True if this node has already read the other replicas for the put."""
         raise NotImplementedError
 
     def change_expiry(self, request: ExpiryRequest, reply: Callable[[Any], None]) -> None:

@@ -28,17 +28,9 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.handoff import Handoff
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import (
-    Conflict,
     ForwardGet,
     ForwardReply,
-    HintedRead,
-    HintedWrite,
-    Read,
-    ReadReply,
-    Write,
-    WriteReply,
 )
-from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.quorum.requests import GetReply, GetRequest, PutReply
 from quorate.dynamo.repair.anti_entropy import AntiEntropy
 from quorate.dynamo.repair.bootstrap import Bootstrap
@@ -59,6 +51,7 @@ from quorate.dynamo.versions.record_types import Record
 from quorate.net.dispatch import Handler
 from quorate.net.messages import PeerMessage
 from quorate.net.waits import run
+from quorate.node.batches.batch_replica import BatchReplica
 from quorate.node.buckets.dropped_buckets import DroppedBuckets
 from quorate.node.buckets.vacant_buckets import VacantBuckets
 from quorate.node.consensus.acceptor import Acceptor
@@ -66,19 +59,19 @@ from quorate.node.consensus.settling import Settling
 from quorate.node.consensus.votes import RegisterVotes
 from quorate.node.crdt import open_puts
 from quorate.node.crdt.early_results import Forwarder
-from quorate.node.crdt.messages import EarlyResult, PartialWrite, ReadAfterPuts
+from quorate.node.crdt.messages import ReadAfterPuts
 from quorate.node.disk_space import DiskWatch
 from quorate.node.expiry.forward import serve_forwarded
 from quorate.node.expiry.messages import ForwardExpiry
 from quorate.node.indexes.service import IndexService
 from quorate.node.listing.live_listing import list_page
 from quorate.node.listing.messages import Scan, ScanReply
+from quorate.node.listing.scanner import Scanner
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import Candidacy, CandidacyReply
 from quorate.node.membership.paxos.confirmation import confirm_ring
 from quorate.node.membership.paxos.protocol import RingValue
 from quorate.node.membership.service import RingService
-from quorate.node.pages.messages import PagesPush
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.replica.collector import PageCollector
@@ -89,7 +82,9 @@ from quorate.node.peers.messages import Introduction, IntroductionReply, StoreSt
 from quorate.node.peers.newcomers import Newcomers
 from quorate.node.peers.publishing import Publishing
 from quorate.node.peers.stopping import OrderlyStop
+from quorate.node.regions.messages import FarWrite
 from quorate.node.regions.moved_copies import MovedCopy, begin_move
+from quorate.node.replica import ExtendedReplica
 from quorate.node.reports.bucket_census import BucketCensus
 from quorate.node.reports.inspection import Inspection
 from quorate.node.reports.key_count import KeyCount
@@ -137,7 +132,7 @@ class Node:
         is now, with its present addresses. `newborn`: its identity was made just now. `new_cluster`: no member has
         served by `founding` yet. `on_departed` is called when it has left the cluster and has nothing more to do.
         Raises `StartupError`, `StorageError`."""
-        self.ports, self._is_newborn = ports, newborn
+        self.ports, self._is_newborn, self.has_stopped = ports, newborn, False
         self.read_only_mode = read_only_mode = ReadOnlyMode()
         self.rings = rings = CurrentRing(
             ports, founding, newborn, new_cluster, self._is_connected_with_any, self.on_disk_failed
@@ -152,8 +147,9 @@ class Node:
         """`PeerHandler.on_message`, without a step in between."""
         rings.on_message = self.on_message
         self.incarnations = Incarnations(ports, view, peers, rings, storage, bootstrap, self.on_disk_failed)
-        self.replica = Replica(ports, read_only_mode, view, rings, storage, bootstrap, peers.usable)
         self.coordinator = Router(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
+        self.replica = ExtendedReplica(self.coordinator)
+        self.scanner = Scanner(self.coordinator)
         self.introductions = Introductions(ports, view, peers, self._state, self.on_introduced)
         self.newcomers = Newcomers(ports, rings, peers.dispatch, self.introductions.begin)
         self.ring_service = RingService(
@@ -165,7 +161,7 @@ class Node:
             rings,
             storage,
             bootstrap,
-            self.replica,
+            self.scanner,
             own,
             software,
             on_departed,
@@ -221,6 +217,7 @@ class Node:
 
     def stop(self) -> None:
         """Write what is queued, and the hash trees. The assembly closes the transport before and the engine after."""
+        self.has_stopped = True
         self.disk_watch.stop()
         self.anti_entropy.stop()
         self.sweep.stop()
@@ -323,7 +320,7 @@ class Node:
         self.page_transfer.read(missing, reply)
 
     def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None:
-        list_page(self.coordinator, self.replica, request, reply)
+        list_page(self.coordinator, self.scanner, request, reply)
 
     def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin | Failure], None]) -> None:
         try:
@@ -555,7 +552,7 @@ class Node:
 
     def _make_indexes(self) -> None:
         decisions = self.ring_service.decisions
-        self.indexes = IndexService(self.coordinator, self.replica, self.rings, decisions, self.on_disk_failed)
+        self.indexes = IndexService(self.coordinator, self.scanner, self.rings, decisions, self.on_disk_failed)
         self.ring_service.on_ring += [self.indexes.on_ring, self.newcomers.on_ring]
 
     def _register_handlers(self) -> None:
@@ -563,14 +560,10 @@ class Node:
         on_reply = self.peers.dispatch.on_reply
         replica, inspection, exchanges = self.replica, self.inspection, self.exchanges
         handlers: dict[type, Handler] = {
-            Write: replica.on_write,
-            PartialWrite: replica.on_partial_write,
-            PagesPush: replica.on_pages_push,
-            EarlyResult: partial(replica.on_early_result, on_reply),
-            Read: replica.on_read,
+            **replica.handlers(),
+            **BatchReplica(self.coordinator).handlers(),
+            FarWrite: self.coordinator.cross_region.on_far_write,
             ReadAfterPuts: partial(open_puts.on_read, self.coordinator, replica.on_read),
-            HintedWrite: replica.on_hinted_write,
-            HintedRead: replica.on_hinted_read,
             **Acceptor(self.ports, self.read_only_mode, self.view, self.rings, self.storage).handlers(on_reply),
             **self.register_votes.handlers(),
             Probe: self.peers.on_probe,
@@ -586,7 +579,7 @@ class Node:
             TreeRootsReply: on_reply,
             TreeSumsReply: on_reply,
             LeafKeysReply: on_reply,
-            Scan: replica.on_scan,
+            Scan: self.scanner.on_scan,
             ForwardGet: self._on_forward,
             ForwardPut: self._on_forward,
             ForwardExpiry: self._on_forward,
@@ -594,7 +587,6 @@ class Node:
             HoldsAsk: self.held_keys.on_holds_ask,
             HoldsReply: on_reply,
             StatusRequest: lambda member, message, age_ms: inspection.on_status_request(member, message),
-            **dict.fromkeys((WriteReply, Conflict, ReadReply), on_reply),
             ForwardReply: on_reply,
             ScanReply: on_reply,
             StatusReply: on_reply,

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from quorate.dynamo.quorum.get_operation import result_of
 from quorate.dynamo.quorum.messages import Write
 from quorate.node.consensus.registers import register_of_peer
+from quorate.node.plain.get import result_of
 from quorate.node.regions.messages import FarWrite
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import AP, EU, US, Regions, is_refused, send

@@ -12,7 +12,6 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.base.limits import CONTEXT_ENTRIES_MAX, CONTEXT_TOKEN_BYTES_MAX, ENDED_MAX, SIBLINGS_MAX
 from quorate.base.ranges import COUNT_MAX
-from quorate.dynamo.quorum.get_operation import result_of
 from quorate.dynamo.quorum.messages import Conflict, ForwardReply, Write
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
@@ -21,6 +20,7 @@ from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, Context, Record
 from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
 from quorate.node.crdt import seen
 from quorate.node.crdt.elements import COUNTER
+from quorate.node.plain.get import result_of
 from quorate.node.requests import ForwardPut, PutRequest
 from quorate.node.store import Admin, KeysRequest, MembershipChange, written_context
 from quorate.node.versions.algebra import sync, update

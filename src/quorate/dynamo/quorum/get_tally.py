@@ -38,10 +38,10 @@ class GetTally:
         "bodies",
         "decided",
         "digests",
+        "incomplete",
         "needed",
         "needed_for_absence",
         "unasked",
-        "unknowing",
     )
 
     def __init__(self, needed: int, asked: list[int], unasked: list[int]) -> None:
@@ -53,7 +53,7 @@ class GetTally:
         self.digests: list[int] = []
         """Each digest that was ever given, once. Nearly always there is one, and then no answers need be compared."""
         self.bodies: dict[int, bytes] = {ABSENT_DIGEST: b""}
-        self.unknowing: list[int] = []
+        self.incomplete: list[int] = []
         """Members whose answer proves no absence. Empty in a healthy cluster."""
         self.decided = False
 
@@ -70,12 +70,12 @@ class GetTally:
             self.bodies[digest] = body
         return self._verdict()
 
-    def on_unfilled(self, member: int, digest: int, body: bytes) -> int:
+    def on_incomplete(self, member: int, digest: int, body: bytes) -> int:
         """`member` answered from a copy that is being filled: that counts only if no other member is left to ask."""
-        if member in self.unknowing or not (self.unasked or len(self.awaited) > 1):
-            self.unknowing.append(member)
+        if member in self.incomplete or not (self.unasked or len(self.awaited) > 1):
+            self.incomplete.append(member)
             return self.on_answer(member, digest, body)
-        self.unknowing.append(member)
+        self.incomplete.append(member)
         self.unasked.append(member)
         return self.on_failed(member)
 
@@ -111,7 +111,7 @@ class GetTally:
 
     def proves_absence(self) -> bool:
         """Have R replicas answered that would know if there were a value?"""
-        return sum(member not in self.unknowing for member in self.answers) >= self.needed_for_absence
+        return sum(member not in self.incomplete for member in self.answers) >= self.needed_for_absence
 
     def hear_more(self) -> int:
         """After DONE, if the answers hold no value and prove no absence: another answer is needed, and FAIL if there is

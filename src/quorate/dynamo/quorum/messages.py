@@ -124,9 +124,9 @@ class ForwardGet(PeerRequest, frozen=True, tag=5):
 
 
 class HintedWrite(PeerRequest, frozen=True, tag=14):
-    """Keep `body` for `home`, which cannot be reached, and hand it over when it can (SOSP 2007, §4.6)."""
+    """Keep `body` for `replica`, which cannot be reached, and hand it over when it can (SOSP 2007, §4.6)."""
 
-    home: Number
+    replica: Number
     key: StorageKey
     body: Body
     flags: Small

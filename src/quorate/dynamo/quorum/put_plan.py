@@ -1,13 +1,8 @@
-"""Who is sent a put: the sloppy quorum (SOSP 2007, §4.6).
+"""The sloppy quorum: which nodes get a put (SOSP 2007, §4.6).
 
-Each home replica that can be used is written to directly. For each that cannot, the next usable node clockwise takes
-the record with a hint that names the home. Homes for which no such node is left have *no fallback*: the coordinator
-keeps their hints itself, which makes the write reach them later and adds nothing to W, since it is no further copy.
-
-Where a strict write is asked for, only homes count, and there are no fallbacks.
-
-A coordinator that is no replica itself is a fallback: the first home without a fallback is the home that its own copy
-is for.
+Each usable replica gets it directly. For each other replica, the next usable node on the ring gets it with a hint. If
+no such fallback is left, the coordinator keeps the hint itself, which does not count towards W. A strict put uses no
+fallbacks.
 """
 
 from __future__ import annotations
@@ -19,103 +14,91 @@ from quorate.dynamo.ring.view import Placement
 
 
 class PutPlan:
-    """Targets of one put. `copies` is how many distinct nodes would hold it, the coordinator included, of each side if
-    the partition has two.
-
-    The plan of a healthy partition is one object for all its puts: not to be changed.
-    """
-
-    __slots__ = ("copies", "direct", "hinted", "replicas_without_fallback", "targets", "unusable")
+    """The nodes that get one put. All sloppy puts of a healthy partition share one plan, so a plan never changes."""
 
     def __init__(
         self,
+        placement: Placement,
+        own_replica: int,
         direct: tuple[int, ...],
         hinted: dict[int, int],
         replicas_without_fallback: list[int],
         unusable: list[int],
-        copies: tuple[int, ...],
+        strict: bool,
     ) -> None:
+        self.own_replica = own_replica
+        """The replica that the coordinator's copy counts for: itself, or one that it stands in for. 0 if none."""
         self.direct = direct
-        self.targets = (*direct, *hinted)
         self.hinted = hinted
-        """Fallback → home."""
+        """Maps each fallback to the replica that it stands in for."""
+        self.targets = (*direct, *hinted)
         self.replicas_without_fallback = replicas_without_fallback
         self.unusable = unusable
-        self.copies = copies
+        self.strict = strict
+        covered = [*([own_replica] if own_replica else []), *direct, *hinted.values()]
+        self.copies = _copies(placement, covered, () if strict else replicas_without_fallback)
+        """How many nodes would hold the put. While the partition moves, there is one count for each side."""
 
     def lacks(self, needed: Sequence[int]) -> int:
-        """How many copies are missing from what each side needs, at the side that misses most."""
+        """How many copies are missing on the side that lacks most."""
         return max([wanted - held for wanted, held in zip(needed, self.copies, strict=True)])
 
 
 def plan_put(peers: Peers, placement: Placement, strict: bool) -> PutPlan:
-    """The plan for a put that this node coordinates, as a replica or, with no replica in reach, as a fallback."""
+    """Plan a put that this node coordinates: as a replica, or as a fallback if no replica can be reached."""
     if not placement.coordinates:
-        return _plan(peers, placement, strict, (), as_fallback=not strict)
+        return _plan(peers, placement, strict, 0, as_fallback=not strict)
     if peers.disconnected or peers.detector.suspects:
-        return _plan(peers, placement, strict, (peers.own_number,))
+        return _plan(peers, placement, strict, peers.own_number)
     healthy: PutPlan | None = placement.healthy_plan
-    if healthy is None:
+    if healthy is None or healthy.strict != strict:
         others = placement.other_write_replicas
-        copies = _copies(placement, [peers.own_number, *others], ())
-        healthy = placement.healthy_plan = PutPlan(others, {}, [], [], copies)
+        healthy = placement.healthy_plan = PutPlan(placement, peers.own_number, others, {}, [], [], strict)
     return healthy
 
 
-def plan_again(peers: Peers, placement: Placement, strict: bool) -> PutPlan:
-    """The plan for a put whose record this node has written already, when the ring was another one."""
-    return plan_record(peers, placement, strict, placement.stores)
+def plan_record(peers: Peers, placement: Placement, strict: bool, is_stored_here: bool) -> PutPlan:
+    """Plan the replication of an existing record."""
+    return _plan(peers, placement, strict, peers.own_number if is_stored_here else 0)
 
 
-def plan_record(peers: Peers, placement: Placement, strict: bool, kept: bool) -> PutPlan:
-    """The plan for a record that this node sends out, and has a copy of its own if `kept`."""
-    return _plan(peers, placement, strict, (peers.own_number,) if kept else ())
-
-
-def _plan(peers: Peers, placement: Placement, strict: bool, own: tuple[int, ...], as_fallback: bool = False) -> PutPlan:
-    """`own`: the home that this node's own copy is for, if it is one. `as_fallback`: it is for one out of reach."""
+def _plan(peers: Peers, placement: Placement, strict: bool, own_replica: int, as_fallback: bool = False) -> PutPlan:
     others = placement.other_write_replicas
-    connected = peers.connected
-    direct = tuple(member for member in others if peers.usable(member))
+    direct = [member for member in others if peers.usable(member)]
     unusable = [member for member in others if member not in direct]
-    if strict:
-        # A suspect may still answer, and no fallback may replace it.
-        direct = tuple(member for member in others if connected(member))
-        out_of_reach = [member for member in others if member not in direct]
-        return PutPlan(direct, {}, out_of_reach, unusable, _copies(placement, [*own, *direct], ()))
-    hinted: dict[int, int] = {}
-    replicas_without_fallback: list[int] = []
-    write_replicas = unusable.copy()
+    if strict:  # A suspect may still answer, and no fallback may replace it.
+        connected = tuple([member for member in others if peers.connected(member)])
+        unreachable = [member for member in others if member not in connected]
+        return PutPlan(placement, own_replica, connected, {}, unreachable, unusable, True)
+    to_replace = unusable.copy()
     if as_fallback:
-        replicas_without_fallback.append(write_replicas.pop(0) if write_replicas else placement.replicas[0])
-        own = (replicas_without_fallback[0],)
+        own_replica = to_replace.pop(0) if to_replace else placement.replicas[0]
     fallbacks = [member for member in placement.fallbacks if member != peers.own_number and peers.usable(member)]
-    for home in write_replicas:
+    hinted: dict[int, int] = {}
+    without_fallback: list[int] = []
+    for replica in to_replace:
         if fallbacks:
-            hinted[fallbacks.pop(0)] = home
-        elif connected(home):
-            direct = (*direct, home)
+            hinted[fallbacks.pop(0)] = replica
+        elif peers.connected(replica):
+            direct.append(replica)
         else:
-            replicas_without_fallback.append(home)
-    gone = replicas_without_fallback[1:] if as_fallback else replicas_without_fallback
-    copies = _copies(placement, [*own, *direct, *hinted.values()], gone)
-    return PutPlan(direct, hinted, replicas_without_fallback, unusable, copies)
+            without_fallback.append(replica)
+    return PutPlan(placement, own_replica, tuple(direct), hinted, without_fallback, unusable, False)
 
 
-def _copies(placement: Placement, write_replicas: list[int], gone: Sequence[int]) -> tuple[int, ...]:
-    """How many copies each side would count at least, if one node held the record for each of `write_replicas`; a side
-    borrows for homes that are `gone` (see `dynamo.quorum.put_tally`)."""
+def _copies(placement: Placement, covered: list[int], gone: Sequence[int]) -> tuple[int, ...]:
+    """Count, for each side, the copies for the replicas in `covered`. `put_tally` explains borrowing for `gone`."""
     if not placement.sides:
-        return (len(write_replicas),)
+        return (len(covered),)
     counts = []
     for side in placement.sides:
-        own = sum(home in side for home in write_replicas)
-        counts.append(own + min(len(write_replicas) - own, sum(home in side for home in gone)))
+        own = sum(replica in side for replica in covered)
+        counts.append(own + min(len(covered) - own, sum(replica in side for replica in gone)))
     return tuple(counts)
 
 
 def next_fallback(peers: Peers, placement: Placement, taken: list[int]) -> int:
-    """The next usable fallback that is not `taken` yet, or 0."""
+    """The next usable fallback that is not in `taken`, or 0."""
     for member in placement.fallbacks:
         if member != peers.own_number and member not in taken and peers.usable(member):
             return member

@@ -10,24 +10,22 @@ others say nothing new, and each would pay for it. Silence is always reported.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from quorate.node.router import Router
+from quorate.dynamo.parts import Parts
 
 
 class RequestOutcomes:
     """When the members of one operation were asked, and whose timeouts were reported."""
 
-    __slots__ = ("_asked_late_ms", "_asked_ms", "_coordinator", "_read", "_reported", "started_ms", "weight")
+    __slots__ = ("_asked_late_ms", "_asked_ms", "_parts", "_read", "_reported", "started_ms", "weight")
 
-    def __init__(self, coordinator: Router, read: bool, weight: int = -1) -> None:
+    def __init__(self, parts: Parts, read: bool, weight: int = -1) -> None:
         """`weight`: if it is given, the request is not counted again."""
-        self._coordinator = coordinator
+        self._parts = parts
         self._read = read
-        self.weight = coordinator.load.observation_weight(read) if weight < 0 else weight
+        self.weight = parts.load.observation_weight(read) if weight < 0 else weight
         """How many requests this one stands for; 0: it is not observed."""
-        self.started_ms = coordinator.ports.clock.monotonic_ms()
+        self.started_ms = parts.ports.clock.monotonic_ms()
         self._asked_ms = self.started_ms
         self._asked_late_ms: dict[int, float] | None = None
         self._reported: list[int] | None = None
@@ -35,45 +33,43 @@ class RequestOutcomes:
     def split_off(self, weight: int) -> RequestOutcomes:
         """The outcomes of a request that leaves this batch."""
         self.weight -= weight
-        own = RequestOutcomes(self._coordinator, self._read, weight)
+        own = RequestOutcomes(self._parts, self._read, weight)
         own.started_ms = own._asked_ms = self.started_ms
         return own
 
     def ask_all_again(self) -> None:
         """All members are asked something else now. What they have not answered before counts no more."""
-        self._asked_ms = self._coordinator.ports.clock.monotonic_ms()
+        self._asked_ms = self._parts.ports.clock.monotonic_ms()
         self._asked_late_ms = None
 
     def asked_late(self, member: int) -> None:
         """`member` was asked only now."""
         if self._asked_late_ms is None:
             self._asked_late_ms = {}
-        self._asked_late_ms[member] = self._coordinator.ports.clock.monotonic_ms()
+        self._asked_late_ms[member] = self._parts.ports.clock.monotonic_ms()
 
     def answered(self, member: int) -> None:
-        coordinator = self._coordinator
-        if self.weight or member in coordinator.peers.detector.suspects:
-            now_ms = coordinator.ports.clock.monotonic_ms()
+        parts = self._parts
+        if self.weight or member in parts.peers.detector.suspects:
+            now_ms = parts.ports.clock.monotonic_ms()
             waited_ms = now_ms - self.asked_ms(member)
-            coordinator.peers.detector.on_answer(member, waited_ms, self.weight or 1)
-            coordinator.peers.latencies.observe(
-                member, self._read, waited_ms, coordinator.peers.dispatch.reply_age_ms, now_ms
-            )
+            parts.peers.detector.on_answer(member, waited_ms, self.weight or 1)
+            parts.peers.latencies.observe(member, self._read, waited_ms, parts.peers.dispatch.reply_age_ms, now_ms)
 
     def report_timeouts(self, awaited: Sequence[int], now_ms: float) -> None:
         """Report those of `awaited` that were asked long enough ago for their distance, each of them once."""
-        coordinator = self._coordinator
-        distant = coordinator.peers.detector.distant
+        parts = self._parts
+        distant = parts.peers.detector.distant
         for member in awaited:
             waited_ms = now_ms - self.asked_ms(member)
-            due_ms = coordinator.ports.options.retry_ms + distant.get(member, 0.0)
-            if member == coordinator.ports.number or waited_ms < due_ms:
+            due_ms = parts.ports.options.retry_ms + distant.get(member, 0.0)
+            if member == parts.ports.number or waited_ms < due_ms:
                 continue
             if self._reported is None:
                 self._reported = []
             if member not in self._reported:
                 self._reported.append(member)
-                coordinator.peers.detector.on_timeout(member, waited_ms, now_ms)
+                parts.peers.detector.on_timeout(member, waited_ms, now_ms)
 
     def asked_ms(self, member: int) -> float:
         """When `member` was asked."""

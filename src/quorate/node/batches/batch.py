@@ -15,17 +15,15 @@ could not be confirmed either.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from quorate.base.errors import PeerError
+from quorate.dynamo.quorum.jobs import Job
 from quorate.dynamo.quorum.messages import Conflict, ReadReply, WriteReply
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
-from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.net.messages import PeerMessage, Status
 from quorate.node.batches.messages import ReadBatchReply, WriteBatchReply
-
-if TYPE_CHECKING:
-    from quorate.node.router import Router
+from quorate.node.context import NodeContext
 
 _OK: Final = int(Status.OK)
 
@@ -33,11 +31,9 @@ _OK: Final = int(Status.OK)
 class Batched:
     """One request in a batch."""
 
-    def __init__(self, bucket: BucketView, placement: Placement, key: bytes, timeout_ms: int) -> None:
-        self.bucket = bucket
-        self.placement = placement
-        self.key = key
-        self.timeout_ms = timeout_ms
+    def __init__(self, job: Job) -> None:
+        self.job = job
+        self.key = job.key
         self.weight = 0
         """See `RequestOutcomes.weight`."""
         self.is_separate = False
@@ -50,7 +46,7 @@ class Batched:
         """What a reply to the batch means for this request's own operation."""
         raise NotImplementedError
 
-    def answer(self, node: Router, now_ms: int) -> None:
+    def answer(self, node: NodeContext, now_ms: int) -> None:
         """Reply to the client: a quorum has confirmed the request. `now_ms` is Unix time."""
         raise NotImplementedError
 
@@ -60,7 +56,7 @@ class Batch:
 
     reply_kinds: ClassVar[tuple[type, ...]] = (ReadBatchReply, WriteBatchReply, ReadReply, WriteReply, Conflict)
 
-    def __init__(self, node: Router, read: bool, members: tuple[int, ...], needed: int) -> None:
+    def __init__(self, node: NodeContext, read: bool, members: tuple[int, ...], needed: int) -> None:
         """`members`: the other replicas to ask. `needed`: the quorum, which includes this node."""
         self.node = node
         self.read = read
@@ -72,7 +68,7 @@ class Batch:
         self.answered = False
         self.requests: list[Batched] = []
         self.separate_count = 0
-        self.outcomes = RequestOutcomes(node, read, 0)
+        self.outcomes = RequestOutcomes(node.parts, read, 0)
         self.id = 0
 
     def add(self, request: Batched) -> None:

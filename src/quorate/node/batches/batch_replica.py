@@ -10,16 +10,12 @@ from typing import Final
 
 from quorate.base.errors import StorageError
 from quorate.base.keyspace import is_storage_key
-from quorate.base.node_ports import Ports
-from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
 from quorate.dynamo.quorum.messages import FLAG_FSYNC, FLAG_REGISTER, Read, Write
-from quorate.dynamo.repair.bootstrap import Bootstrap
-from quorate.dynamo.ring.view import ClusterView
-from quorate.net.dispatch import Dispatch, Handler
+from quorate.net.dispatch import Handler
 from quorate.net.messages import Status
 from quorate.node.batches.messages import ReadBatch, ReadBatchReply, WriteBatch, WriteBatchReply
-from quorate.node.storage import NodeStorage
+from quorate.node.context import NodeContext
 
 _OK: Final = int(Status.OK)
 _FENCED: Final = int(Status.FENCED)
@@ -28,22 +24,14 @@ _FENCED: Final = int(Status.FENCED)
 class BatchReplica:
     """Handlers of `ReadBatch` and `WriteBatch`."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        read_only_mode: ReadOnlyMode,
-        view: ClusterView,
-        dispatch: Dispatch,
-        storage: NodeStorage,
-        bootstrap: Bootstrap,
-    ) -> None:
-        self._send = ports.transport.send
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._dispatch = dispatch
-        self._storage = storage
-        self._bootstrap = bootstrap
-        self._partitions = view.ring.partitions
+    def __init__(self, node: NodeContext) -> None:
+        self._send = node.ports.transport.send
+        self._read_only_mode = node.read_only_mode
+        self._view = node.view
+        self._dispatch = node.peers.dispatch
+        self._storage = node.storage
+        self._bootstrap = node.bootstrap
+        self._partitions = node.view.ring.partitions
 
     def handlers(self) -> dict[type, Handler]:
         on_reply = self._dispatch.on_reply

@@ -5,25 +5,23 @@ All gets of a turn ask the same replica where they can, which takes the fewest f
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from quorate.base.errors import StorageError
-from quorate.dynamo.quorum.get_operation import GetOperation, outcome_of, result_of, without_unread
+from quorate.dynamo.quorum.get_operation import outcome_of
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
+from quorate.dynamo.quorum.jobs import Get
 from quorate.dynamo.quorum.messages import ReadReply, WriteReply
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
-from quorate.dynamo.quorum.requests import GetReply
-from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record
 from quorate.net.messages import Status
 from quorate.node.batches.batch import Batch, Batched
 from quorate.node.batches.messages import BATCH_REQUESTS_MAX, BATCHED_RECORD_BYTES_MAX, ReadBatch
+from quorate.node.context import NodeContext
+from quorate.node.plain.get import ExtendedGet, result_of, without_unread
 from quorate.node.retries.deduplication import attempts_in_doubt
-
-if TYPE_CHECKING:
-    from quorate.node.router import Router
 
 _R: Final = 2
 _OK: Final = int(Status.OK)
@@ -33,21 +31,22 @@ _ABSENT: Final = int(Status.ABSENT)
 class BatchedGet(Batched):
     """A get, and this node's own record of its key."""
 
-    def __init__(self, bucket: BucketView, placement: Placement, key: bytes, timeout_ms: int, reply: GetReply) -> None:
-        super().__init__(bucket, placement, key, timeout_ms)
-        self.reply = reply
+    def __init__(self, get: Get) -> None:
+        super().__init__(get)
+        self.reply = get.reply
         self.digest = ABSENT_DIGEST
         self.body = b""
         self.record: Record | None = None
 
     def separate(self, batch: Batch, number: int, outcomes: RequestOutcomes) -> None:
-        get = GetOperation(batch.node, self.bucket, self.placement, self.key, _R, self.timeout_ms, outcomes)
+        job = self.job
+        get = ExtendedGet(batch.node, job.bucket, job.placement, job.key, _R, job.timeout_ms, outcomes)
         get.take_over(number, batch.version, batch.awaited[0], self.digest, self.body, self.reply)
 
     def as_reply(self, number: int, status: int) -> ReadReply | WriteReply:
         return ReadReply(number, _ABSENT if status == _OK and not self.body else status, self.digest)
 
-    def answer(self, node: Router, now_ms: int) -> None:
+    def answer(self, node: NodeContext, now_ms: int) -> None:
         result = without_unread(node, self.key, self.record, result_of(self.record, self.key, now_ms, False), now_ms)
         node.load.measures.gets[outcome_of(result)] += 1
         self.reply(result)
@@ -56,7 +55,7 @@ class BatchedGet(Batched):
 class GetBatch(Batch):
     """Gets that ask one other replica."""
 
-    def __init__(self, node: Router, member: int) -> None:
+    def __init__(self, node: NodeContext, member: int) -> None:
         super().__init__(node, True, (member,), _R)
         self.reads: list[tuple[bytes, int]] = []
         self.timeout_ms = 0
@@ -72,7 +71,7 @@ class GetBatch(Batch):
 class GetBatches:
     """Collects the gets of a turn."""
 
-    def __init__(self, node: Router) -> None:
+    def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._batches: list[GetBatch] = []
         self._by_replicas: dict[tuple[int, ...], GetBatch] = {}
@@ -82,12 +81,10 @@ class GetBatches:
         self._requests_min = node.ports.options.batch_requests_min
         self._timeout_min_ms = int(node.ports.options.retry_ms)
 
-    def take(
-        self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int, reply: GetReply
-    ) -> bool:
+    def take(self, job: Get) -> bool:
         """Start a get that this node coordinates as a replica. False: it needs its own operation."""
-        node = self._node
-        if r != _R or bucket.serialised:
+        node, placement, key, timeout_ms = self._node, job.placement, job.key, job.timeout_ms
+        if job.r != _R:
             return False
         if not self._count:
             node.ports.scheduler.call_soon(self._end_turn)
@@ -96,7 +93,7 @@ class GetBatches:
             return False
         if timeout_ms <= self._timeout_min_ms or node.bootstrap.may_lack_writes(key):
             return False
-        get = BatchedGet(bucket, placement, key, timeout_ms, reply)
+        get = BatchedGet(job)
         if not self._read_here(get):
             return False
         batch = self._by_replicas.get(placement.others)
@@ -118,11 +115,11 @@ class GetBatches:
                 return True
             if len(stored[2]) > BATCHED_RECORD_BYTES_MAX:
                 return False
-            record = records.decoded.decode(get.key, stored[2])
+            record = self._node.storage.decoded.decode(get.key, stored[2])
         except (StorageError, msgspec.DecodeError):
             return False
         get.digest, get.body, get.record = stored[0], stored[2], record
-        return len(record.siblings) < 2 or not (get.bucket.shows_one or attempts_in_doubt(record))
+        return len(record.siblings) < 2 or not (get.job.bucket.shows_one or attempts_in_doubt(record))
 
     def _has_room(self, batch: GetBatch) -> bool:
         return len(batch.requests) < BATCH_REQUESTS_MAX and batch.version == self._node.view.version

@@ -6,74 +6,46 @@ so that the replicas get the two in order.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
+from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.messages import ReadReply, WriteReply
-from quorate.dynamo.quorum.put_operation import PutOperation
+from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
-from quorate.dynamo.quorum.requests import PutReply, PutResult
-from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.net.messages import NO_PREVIOUS
+from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.batches.batch import Batch, Batched
 from quorate.node.batches.messages import BATCH_REQUESTS_MAX, BATCHED_RECORD_BYTES_MAX, WriteBatch
-
-if TYPE_CHECKING:
-    from quorate.node.router import Router
+from quorate.node.context import NodeContext
+from quorate.node.plain.replacing import ReplacingPut
 
 
 class BatchedPut(Batched):
     """A put whose new record is made, and that may join a batch. The fields are those of `PutOperation`."""
 
     def __init__(
-        self,
-        bucket: BucketView,
-        placement: Placement,
-        plan: PutPlan,
-        key: bytes,
-        body: bytes,
-        result: PutResult,
-        timeout_ms: int,
-        strict: bool,
-        reply: PutReply,
+        self, put: Put, plan: PutPlan, body: bytes, flags: int, previous_digest: int, result: PutResult
     ) -> None:
-        super().__init__(bucket, placement, key, timeout_ms)
+        super().__init__(put)
+        self.w = put.w
+        self.reply = put.reply
         self.plan = plan
         self.body = body
+        self.flags = flags
+        self.previous_digest = previous_digest
         self.result = result
-        self.strict = strict
-        self.reply = reply
-        self.flags = bucket.flags
-        self.previous_digest = NO_PREVIOUS
 
     def separate(self, batch: Batch, number: int, outcomes: RequestOutcomes) -> None:
-        put = self.operation(batch.node, batch.needed, batch.node.ports.number, outcomes)
+        job = self.job
+        record = NewRecord(job.bucket, job.placement, job.key, self.body, self.previous_digest)
+        record.flags = self.flags
+        put = ReplacingPut(batch.node, record, self.plan, self.w, job.timeout_ms, self.result, self.reply, outcomes)
         put.take_over(number, batch.version, batch.confirmed)
-
-    def operation(self, node: Router, w: int, own_home: int, outcomes: RequestOutcomes | None) -> PutOperation:
-        put = PutOperation(
-            node,
-            self.bucket,
-            self.placement,
-            self.plan,
-            self.key,
-            self.body,
-            self.previous_digest,
-            self.result,
-            w,
-            self.timeout_ms,
-            self.strict,
-            self.reply,
-            own_home,
-            outcomes,
-        )
-        put.flags = self.flags
-        return put
 
     def as_reply(self, number: int, status: int) -> ReadReply | WriteReply:
         return WriteReply(number, status)
 
-    def answer(self, node: Router, now_ms: int) -> None:
+    def answer(self, node: NodeContext, now_ms: int) -> None:
         node.load.measures.puts["ok"] += 1
         self.reply(self.result)
 
@@ -81,7 +53,7 @@ class BatchedPut(Batched):
 class PutBatch(Batch):
     """Puts that go to the same other replicas."""
 
-    def __init__(self, node: Router, members: tuple[int, ...], w: int) -> None:
+    def __init__(self, node: NodeContext, members: tuple[int, ...], w: int) -> None:
         super().__init__(node, False, members, w)
         self.writes: list[tuple[int, bytes, bytes, int, int]] = []
         self.patience_ms = node.ports.options.retry_ms + node.peers.patience_ms(members)
@@ -112,7 +84,7 @@ def _start(batch: PutBatch, written: bool) -> None:
 class PutBatches:
     """Collects the puts of a commit."""
 
-    def __init__(self, node: Router) -> None:
+    def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._commits = node.storage.commits
         self._by_replicas: dict[tuple[int, ...], PutBatch] = {}
@@ -123,10 +95,10 @@ class PutBatches:
         self._requests_min = node.ports.options.batch_requests_min
         self._timeout_min_ms = int(node.ports.options.retry_ms)
 
-    def takes(self, put: BatchedPut) -> bool:
+    def takes(self, put: Put, plan: PutPlan, body: bytes) -> bool:
         """True if `put`, which needs nothing but w acknowledgements, should join a batch."""
-        placement, plan = put.placement, put.plan
-        if put.bucket.synced or len(put.body) > BATCHED_RECORD_BYTES_MAX:
+        placement = put.placement
+        if put.bucket.synced or len(body) > BATCHED_RECORD_BYTES_MAX:
             return False
         if not placement.coordinates or placement.sides or placement.far or put.timeout_ms <= self._timeout_min_ms:
             return False
@@ -138,19 +110,19 @@ class PutBatches:
             return False
         return not self._commits.holds(put.key)
 
-    def add(self, put: BatchedPut, w: int, marker: int, replaced: int) -> None:
+    def add(self, put: BatchedPut, marker: int, replaced: int) -> None:
         """Store the record here, and have it sent. For `marker` and `replaced`, see `RecordStore.write`."""
         node = self._node
         node.storage.records.queue(put.key, put.body, marker, replaced)
         self._follow_commits()
-        members = put.plan.direct
+        members, w, timeout_ms = put.plan.direct, put.w, put.job.timeout_ms
         batch = self._by_replicas.get(members)
         if batch is None or not self._fits(batch, w):
             batch = self._by_replicas[members] = self._batch_for(tuple(sorted(members)), w)
         batch.add(put)
-        batch.writes.append((put.timeout_ms, put.key, put.body, put.flags, put.previous_digest))
-        if put.timeout_ms < batch.patience_ms:
-            batch.patience_ms = float(put.timeout_ms)
+        batch.writes.append((timeout_ms, put.key, put.body, put.flags, put.previous_digest))
+        if timeout_ms < batch.patience_ms:
+            batch.patience_ms = float(timeout_ms)
         node.load.in_flight_bytes += len(put.body)
 
     def _follow_commits(self) -> None:

@@ -30,7 +30,6 @@ from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.store import HintStore
-from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.view import ClusterView
@@ -38,6 +37,7 @@ from quorate.net.waits import Wait, pause, run
 from quorate.node.buckets.bucket_epochs import UNUSED
 from quorate.node.buckets.bucket_survey import Survey, survey
 from quorate.node.buckets.table_names import is_for_tables
+from quorate.node.listing.scanner import Scanner
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import StandingAsk
 from quorate.node.membership.metadata import ClusterMetadata
@@ -82,12 +82,12 @@ class BucketChanges:
         peers: Peers,
         rings: CurrentRing,
         decisions: RingDecisions,
-        replica: Replica,
+        scanner: Scanner,
         hints: HintStore,
         traces: TraceSurvey,
     ) -> None:
         self._traces = traces
-        self._replica = replica
+        self._scanner = scanner
         self._hints = hints
         self._ports = ports
         self._view = view
@@ -239,7 +239,7 @@ class BucketChanges:
         ends_ms = self._ports.clock.monotonic_ms() + PATIENCE_MS
         while True:
             version = self._view.version
-            found = await survey(self._ports, self._view, self._peers, self._replica, self._hints, bucket)
+            found = await survey(self._ports, self._view, self._peers, self._scanner, self._hints, bucket)
             suffices = found.empty is not None or _may_plan(self._view.metadata)
             if (suffices and not self._needed(bucket, found)) or self._ports.clock.monotonic_ms() >= ends_ms:
                 return found

@@ -15,12 +15,12 @@ from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.store import HintStore
-from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.messages import Status
 from quorate.net.waits import pause, together
 from quorate.node.listing.messages import SCAN_PARTITIONS_MAX, Scan, ScannedPartition, ScanPosition
+from quorate.node.listing.scanner import Scanner
 from quorate.node.reports.messages import StatusRequest
 
 TIMEOUT_MS: Final = 1_000
@@ -35,7 +35,7 @@ class Survey(NamedTuple):
 
 
 async def survey(
-    ports: Ports, view: ClusterView, peers: Peers, replica: Replica, hints: HintStore, bucket: bytes
+    ports: Ports, view: ClusterView, peers: Peers, scanner: Scanner, hints: HintStore, bucket: bytes
 ) -> Survey:
     """Ask all members about `bucket`; for `DEFAULTS`, about all buckets."""
     asked = [member for member in view.other_numbers if peers.usable(member)]
@@ -58,7 +58,7 @@ async def survey(
         scans.append(Scan(0, TIMEOUT_MS, view.version, listed, b"", positions, 1))
     try:
         for scan in scans:
-            if not _lists_nothing(scan, replica.scan(scan)):
+            if not _lists_nothing(scan, scanner.scan(scan)):
                 return Survey(absent, False)
             await pause(ports, 0)
     except StorageError:

@@ -27,6 +27,7 @@ from quorate.net.messages import Status
 from quorate.node.batches.put_batches import BatchedPut, PutBatch
 from quorate.node.context import NodeContext
 from quorate.node.crdt.messages import ReadAfterPuts
+from quorate.node.crdt.put import ElementPut
 
 _TIME_SHARE: Final = 4
 """A wait takes at most a quarter of the time that the write has left."""
@@ -82,7 +83,7 @@ def _after_own_puts(node: NodeContext, key: bytes, limit_ms: int, then: Callable
     for put in puts:
         put.reply = _watched(put.reply, partial(end, 1))
         # A put with a conflict calls this, not `reply`.
-        if isinstance(put, PutOperation) and put.on_contested is not None:
+        if isinstance(put, ElementPut) and put.on_contested is not None:
             put.on_contested = _watched(put.on_contested, partial(end, 1))
     if puts:
         node.ports.scheduler.call_later(limit_ms, partial(end, left))

@@ -29,7 +29,7 @@ from quorate.base.limits import OPEN_PUT_WAITS_MAX
 from quorate.base.steps import run
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS, Conflict
-from quorate.dynamo.quorum.put_operation import WITHOUT_CONFLICTS, PutOperation
+from quorate.dynamo.quorum.put_operation import NewRecord
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
@@ -47,6 +47,7 @@ from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.crdt.messages import Edit
 from quorate.node.crdt.missed_writes import FirstEvent, Reply, last_writer, need_no_read, put_writers, replies_of
 from quorate.node.crdt.open_puts import records_after
+from quorate.node.crdt.put import ElementPut
 from quorate.node.crdt.rules import rules_of
 from quorate.node.expiry.key_epochs import holds_values
 from quorate.node.leases.conditional_writes import is_conditional
@@ -69,6 +70,7 @@ from quorate.node.pages.messages import PagesPush
 from quorate.node.pages.partial_records import PartialRecord, RecordWrite
 from quorate.node.pages.replica.incremental_writes import REHEARSALS_MAX, rehearse, select
 from quorate.node.pages.selections import LongSelection
+from quorate.node.plain.put import WITHOUT_CONFLICTS, element_coordinator, witnesses_for
 from quorate.node.store import written_context
 from quorate.node.tombstones.witnesses import Witnesses
 from quorate.node.versions.algebra import resolve_last_write_wins
@@ -170,7 +172,7 @@ class ElementOperation:
             return
         placement = bucket.placements[partition]
         strict = bucket.is_strict(placement) or any(one.request.strict for one in self._requests)
-        plan = node.plan(bucket, placement, self._w(), strict)
+        plan = node.coordinator.plan(bucket, placement, self._w(), strict)
         if not isinstance(plan, PutPlan):
             self._fail(plan)
         elif not self._awaits_turn():
@@ -180,7 +182,7 @@ class ElementOperation:
         node, key = self._node, self._key
         has_read = self._settled or self._read_failure is not None
         is_first = placement.replicas[0] == node.ports.number
-        self._usual_coordinator = 0 if is_first else node.element_coordinator(placement)
+        self._usual_coordinator = 0 if is_first else element_coordinator(node, placement)
         # After a failed read, the second round is the only way to learn what was missed.
         completes = need_no_read(self._changes, is_first or has_read)
         if not has_read and (not completes or node.bootstrap.may_lack_writes(key)):
@@ -188,7 +190,7 @@ class ElementOperation:
             return
         rules = rules_of(node, bucket, placement)
         try:
-            found = self._with(node.held(key, placement, plan), self._read_records)
+            found = self._with(node.coordinator.local_record(key, placement, plan), self._read_records)
             if self._awaits_puts(found[0]) or (is_long(self._changes[0]) and self._rehearses(found, rules)):
                 return
             record, marker = self._completed(found, rules) if self._held else self._changed(found, rules, completes)
@@ -430,37 +432,30 @@ class ElementOperation:
         node.storage.decoded.remember(key, body, record)
         if placement.coordinates:
             node.storage.note_endings(key, record)
-        home = 0 if placement.coordinates else plan.replicas_without_fallback.pop(0)
         needed = self._majority(placement)
-        operation = PutOperation(
+        operation = ElementPut(
             node,
-            bucket,
-            placement,
+            NewRecord(bucket, placement, key, body, NO_PREVIOUS if self._held else replaced),
             plan,
-            key,
-            body,
-            NO_PREVIOUS if self._held else replaced,
-            PutResult(written_context(record, key_hash(key)), len(without_losers(record.siblings))),
             max(self._w(), needed) if placement.sides else self._w(),
             self._left_ms(),
-            strict,
+            PutResult(written_context(record, key_hash(key)), len(without_losers(record.siblings))),
             self._on_put,
-            home or node.ports.number,
         )
         operation.edits, operation.push = () if is_paged(record) else self._edits(replaced, body), self._push
         operation.element_coordinator = self._usual_coordinator
         self._ask_for_missed_writes(operation)
         if not (strict or self._held):
             for one in self._requests:
-                found = node.witnesses(one.request, bucket, placement, key, one.w)
+                found = witnesses_for(node, one.request, bucket, placement, key, one.w)
                 if found is not None and (operation.witnesses is None or found.needed > operation.witnesses.needed):
                     operation.witnesses = found
         if needed > 1 and (operation.witnesses is None or operation.witnesses.needed < needed):
             operation.witnesses = Witnesses(node, placement, key, needed)
         self._offer_early_result(operation)
-        node.store_and_send(operation, home, marker, replaced)
+        operation.start(marker, replaced)
 
-    def _ask_for_missed_writes(self, operation: PutOperation) -> None:
+    def _ask_for_missed_writes(self, operation: ElementPut) -> None:
         """After a read, only puts matter: one that ends without finding the new elements comes before them."""
         if not self._settled:
             operation.uncertain_copies = int(self._node.bootstrap.may_lack_writes(self._key))
@@ -484,7 +479,7 @@ class ElementOperation:
             return []
         return [one for one in put_writers(held, self._first.sent.clock) if self._node.view.is_near(one)]
 
-    def _offer_early_result(self, operation: PutOperation) -> None:
+    def _offer_early_result(self, operation: ElementPut) -> None:
         one = self._requests[0]
         reply: object = one.reply
         if isinstance(reply, Forwarder) and len(self._requests) == 1 and self._handover is None and not self._held:
@@ -650,7 +645,7 @@ class ElementOperation:
         r = max(bucket.properties.r_before_write, w, self._majority(placement), self._all_replicas())
         r = min(r + (not placement.coordinates), bucket.n)
         # If the read needs more nodes than the write, it leaves time for a write without it.
-        get = GetOperation(self._node, bucket, placement, self._key, r, -(-left_ms // 2) if r > w else left_ms)
+        get = self._node.new_get(bucket, placement, self._key, r, -(-left_ms // 2) if r > w else left_ms)
         get.start(lambda result: self._on_read(get, result))
 
     def _on_read(self, get: GetOperation, result: GetResult | Failure) -> None:
@@ -672,7 +667,7 @@ class ElementOperation:
                 return
         elif node.view.version == get.version:
             self._settled = True
-            sides, knowing = [get.placement.replicas], [one for one in get.answers if one not in get.unknowing]
+            sides, knowing = [get.placement.replicas], [one for one in get.answers if one not in get.incomplete]
             if self._turn is not None and self._turn.is_held and not are_majorities(sides, get.answers):
                 self._turn.spoil()  # A fallback has answered in place of a replica.
             elif not are_majorities(sides, knowing) and not self._go_on_without_majority():

@@ -21,7 +21,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.dynamo.quorum.get_operation import GetOperation
-from quorate.dynamo.quorum.put_operation import PutOperation
+from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
 from quorate.dynamo.quorum.put_plan import plan_record
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
@@ -33,6 +33,7 @@ from quorate.node.expiry.forward import ExpiryForward
 from quorate.node.expiry.strings import change_expiry
 from quorate.node.leases.lease_table import EXPIRE
 from quorate.node.leases.quorum_lease import OVERTAKEN, QuorumLease
+from quorate.node.plain.put import ExtendedPut, lacks_replica
 from quorate.node.requests import PutRequest
 from quorate.node.store import ExpiryRequest, ExpiryResult
 from quorate.node.versions.contexts import context_of
@@ -90,7 +91,7 @@ class ExpiryOperation:
         r = bucket.properties.r_before_write + (not placement.coordinates)
         if lease is not None and lease.agreed_digest(r) != NO_PREVIOUS:
             r = 1
-        get = GetOperation(node, bucket, placement, key, r, self._left_ms())
+        get = node.new_get(bucket, placement, key, r, self._left_ms())
         get.needed_for_absence = min(r, bucket.properties.r_before_write)
         get.start(lambda result: self._on_read(get, bucket, placement, result))
 
@@ -107,9 +108,9 @@ class ExpiryOperation:
         if self._request.strings_only and result.collection is not None:
             self._reply(ExpiryResult([], result.collection))
             return
-        only_fallbacks = all(one in get.unknowing for one in get.answers)
+        only_fallbacks = all(one in get.incomplete for one in get.answers)
         if self._request.expiry_ms and only_fallbacks:
-            self._reply(node.lacks_replica(placement))
+            self._reply(lacks_replica(node, placement))
             return
         if not get.merged or node.view.version != get.version:
             # The ring has changed since the read, and the key may have other replicas now.
@@ -166,20 +167,14 @@ class ExpiryOperation:
             message = f"a change of the TTL needs {bucket.w} nodes and {bucket.w - lacking} can be reached"
             self._reply(node.load.put_failed(node.peers.failure("unavailable", message, plan.unusable)))
             return
-        operation = PutOperation(
+        operation = ExtendedPut(
             node,
-            bucket,
-            placement,
+            NewRecord(bucket, placement, key, body, NO_PREVIOUS),
             plan,
-            key,
-            body,
-            NO_PREVIOUS,
-            result,
             bucket.w,
             self._left_ms(),
-            strict,
+            result,
             self._on_written,
-            node.ports.number if kept else 0,
         )
         if not kept:
             operation.on_written(True)

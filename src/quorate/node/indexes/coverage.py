@@ -7,18 +7,18 @@ from collections.abc import Iterable
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.gossip.gather import Answers
-from quorate.dynamo.quorum.replica import Replica
 from quorate.node.context import NodeContext
 from quorate.node.indexes.builds import Build
+from quorate.node.listing.scanner import Scanner
 
 
-def complete(node: NodeContext, replica: Replica, build: Build, stored: bytes, asked: Iterable[int]) -> list[int]:
+def complete(node: NodeContext, scanner: Scanner, build: Build, stored: bytes, asked: Iterable[int]) -> list[int]:
     """The partitions in `asked` for which this replica has all records of a stored bucket, and has indexed them."""
     bucket, bootstrap = node.view.bucket(stored), node.bootstrap
     placements, done = bucket.placements, build.partitions_done(node.view.ring.partitions)
 
     def may_lack(partition: int) -> bool:
-        return bootstrap.may_lack_keys(partition, bucket.scheme) or replica.abstains(partition, stored)
+        return bootstrap.may_lack_keys(partition, bucket.scheme) or scanner.abstains(partition, stored)
 
     found = [partition for partition in asked if partition < done and placements[partition].stores]
     # All partitions that are not bootstrapping give the same answer, so check only one of them.

@@ -16,7 +16,6 @@ from quorate.base.failure import Failure
 from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
-from quorate.dynamo.quorum.replica import Replica
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait, admission, pause, run
 from quorate.node.context import NodeContext
@@ -26,6 +25,7 @@ from quorate.node.indexes.entries import IndexEntries
 from quorate.node.indexes.feed_list import Feed
 from quorate.node.indexes.feed_protocol import POLL_MS, START_AGAIN, FeedList, FeedRequest, Position
 from quorate.node.indexes.messages import FeedAsk, FeedReply
+from quorate.node.listing.scanner import Scanner
 
 log = logging.getLogger(__name__)
 
@@ -35,12 +35,12 @@ BUILDING: Final = "the change feed is still listing the bucket's keys; `quorate 
 class Feeds:
     """A node's part in change feeds: it asks the other members for their lists, and answers their requests."""
 
-    def __init__(self, node: NodeContext, replica: Replica, entries: IndexEntries) -> None:
+    def __init__(self, node: NodeContext, scanner: Scanner, entries: IndexEntries) -> None:
         self._node = node
         self._ports = node.ports
         self._view = node.view
         self._peers = node.peers
-        self._replica = replica
+        self._scanner = scanner
         self._entries = entries
         self._running = self._stopped = False
         self._peers.dispatch.register({FeedAsk: self._on_ask, FeedReply: self._peers.dispatch.on_reply})
@@ -85,7 +85,7 @@ class Feeds:
         except StorageError:
             return FeedReply(question.id, Status.FENCED)
         count = self._view.ring.partitions
-        partitions = complete(node, self._replica, feed, question.bucket, range(count))
+        partitions = complete(node, self._scanner, feed, question.bucket, range(count))
         is_building = feed.partitions_done(count) < count
         return FeedReply(question.id, Status.OK, partitions, list(listed.entries), listed.end, listed.more, is_building)
 

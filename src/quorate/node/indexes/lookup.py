@@ -16,7 +16,6 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, SLOTS
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
-from quorate.dynamo.quorum.replica import Replica
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait, pause
 from quorate.node.context import NodeContext
@@ -24,6 +23,7 @@ from quorate.node.indexes.coverage import complete, uncovered
 from quorate.node.indexes.entries import IndexEntries
 from quorate.node.indexes.messages import IndexAsk, IndexReply
 from quorate.node.indexes.queries import EntriesPage, EntriesRequest, merged
+from quorate.node.listing.scanner import Scanner
 from quorate.node.membership.current_ring import CurrentRing
 
 ATTEMPTS_MAX: Final = 3
@@ -36,12 +36,12 @@ BUILDING: Final = "the index is still being built; `quorate index list` shows it
 class Lookup:
     """Asks the replicas for the entries of an index, and answers such requests from other nodes."""
 
-    def __init__(self, node: NodeContext, replica: Replica, rings: CurrentRing, entries: IndexEntries) -> None:
+    def __init__(self, node: NodeContext, scanner: Scanner, rings: CurrentRing, entries: IndexEntries) -> None:
         self._node = node
         self._ports = node.ports
         self._view = node.view
         self._peers = node.peers
-        self._replica = replica
+        self._scanner = scanner
         self._rings = rings
         self._entries = entries
         self._peers.dispatch.register({IndexAsk: self._on_ask, IndexReply: self._peers.dispatch.on_reply})
@@ -115,7 +115,7 @@ class Lookup:
         try:
             # Flush first, because a failure to index a record moves the backfill back.
             self._node.storage.commits.flush()
-            partitions = complete(self._node, self._replica, build, question.bucket, question.partitions)
+            partitions = complete(self._node, self._scanner, build, question.bucket, question.partitions)
             entries, upto = self._entries.listed(build, question.bucket, set(partitions), question.span, question.limit)
         except StorageError:
             return IndexReply(question.id, Status.FENCED)

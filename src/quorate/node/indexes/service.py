@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
 from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.quorum.replica import Replica
 from quorate.net.waits import run
 from quorate.node.buckets.bucket_changes import known_everywhere
 from quorate.node.context import NodeContext
@@ -22,6 +21,7 @@ from quorate.node.indexes.feeds import Feeds
 from quorate.node.indexes.lookup import Lookup
 from quorate.node.indexes.messages import IndexProgressAsk, IndexProgressReply
 from quorate.node.indexes.queries import EntriesPage, EntriesRequest, IndexDocument, IndexesDocument
+from quorate.node.listing.scanner import Scanner
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
@@ -38,7 +38,7 @@ class IndexService:
     def __init__(
         self,
         node: NodeContext,
-        replica: Replica,
+        scanner: Scanner,
         rings: CurrentRing,
         decisions: RingDecisions,
         on_disk_failed: Callable[[StorageError], None],
@@ -50,8 +50,8 @@ class IndexService:
         self._decisions = decisions
         self._on_disk_failed = on_disk_failed
         self._entries = IndexEntries(self._ports, self._view, node.storage, on_disk_failed)
-        self._lookup = Lookup(node, replica, rings, self._entries)
-        self._feeds = Feeds(node, replica, self._entries)
+        self._lookup = Lookup(node, scanner, rings, self._entries)
+        self._feeds = Feeds(node, scanner, self._entries)
         self.backfill = Backfill(node, self._entries)
         dispatch = self._peers.dispatch
         dispatch.register({IndexProgressAsk: self._on_progress_ask, IndexProgressReply: dispatch.on_reply})

@@ -21,7 +21,6 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX
 from quorate.dynamo.gossip.answers import answer
-from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.messages import FLAG_MAJORITY
 from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
@@ -147,10 +146,10 @@ class FirstRegionSession:
         members = tuple(dict.fromkeys((own, *side)))
         placement = Placement(JointPlacement(members, (members,), members, ()), own, {})
         r = majority(len(side)) + (own not in side)
-        get = GetOperation(node, node.view.bucket_of(self._key), placement, self._key, r, self._left_ms())
+        get = node.new_get(node.view.bucket_of(self._key), placement, self._key, r, self._left_ms())
         get.is_far = own not in side
         result: GetResult | Failure = await Wait(get.start)
-        knowing = [member for member in get.answers if member not in get.unknowing]
+        knowing = [member for member in get.answers if member not in get.incomplete]
         is_current = not isinstance(result, Failure) and get.version == node.view.version
         return get.merged if is_current and are_majorities([side], knowing) else None
 

@@ -55,8 +55,7 @@ from quorate.base.limits import (
 )
 from quorate.base.ranges import STORAGE_KEY_BYTES_MAX
 from quorate.dynamo.gossip.gather import Answers, GatherOperation
-from quorate.dynamo.quorum.get_operation import NO_ROOM, result_of, without_unread
-from quorate.dynamo.quorum.replica import Replica
+from quorate.dynamo.quorum.get_operation import NO_ROOM
 from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import PeerMessage, Status
@@ -69,6 +68,8 @@ from quorate.node.listing.messages import (
     ScanPosition,
     ScanReply,
 )
+from quorate.node.listing.scanner import Scanner
+from quorate.node.plain.get import result_of, without_unread
 from quorate.node.store import OTHER_SEGMENT, KeysPage, KeysRequest
 from quorate.node.users.users import covers
 from quorate.node.versions.algebra import resolve_last_write_wins
@@ -109,9 +110,9 @@ def decode_cursor(cursor: str, partitions: int) -> tuple[int, bytes]:
 class Listing:
     """One page in the making."""
 
-    def __init__(self, node: Router, replica: Replica, request: KeysRequest, reply: KeysReply) -> None:
+    def __init__(self, node: Router, scanner: Scanner, request: KeysRequest, reply: KeysReply) -> None:
         self._node = node
-        self._replica = replica
+        self._scanner = scanner
         self._request = request
         self._reply = reply
         self._limit = min(request.limit, LIST_PAGE_KEYS_MAX)
@@ -213,7 +214,7 @@ class Listing:
         for bucket in node.view.listed(self._request.bucket, self._request.among):
             placement = bucket.placements[partition]
             readable = placement.coordinates and not node.bootstrap.may_lack_keys(partition, bucket.scheme)
-            readable = readable and not self._replica.abstains(partition, self._request.bucket)
+            readable = readable and not self._scanner.abstains(partition, self._request.bucket)
             chosen = [node.ports.number] if readable else []
             chosen += node.peers.nearest_first(placement.others, 0)
             chosen = [member for member in chosen if member not in self._silent]
@@ -262,7 +263,7 @@ class Listing:
             )
             if member == node.ports.number:
                 try:
-                    scanned = self._replica.scan(message)
+                    scanned = self._scanner.scan(message)
                     self._keep_registers(scanned)
                     gather.answers[member] = ScanReply(gather.id, Status.OK, scanned)
                 except StorageError:

@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.dynamo.quorum.replica import Replica
 from quorate.node.context import NodeContext
 from quorate.node.listing.listing import KeysReply, Listing
+from quorate.node.listing.scanner import Scanner
 from quorate.node.store import KeysPage, KeysRequest
 
 REPLACED: Final = "the bucket was deleted or replaced during this listing. Start again without a cursor"
@@ -22,7 +22,7 @@ RESTARTS_MAX: Final = 3
 
 
 def list_page(
-    node: NodeContext, replica: Replica, request: KeysRequest, reply: KeysReply, restarts: int = RESTARTS_MAX
+    node: NodeContext, scanner: Scanner, request: KeysRequest, reply: KeysReply, restarts: int = RESTARTS_MAX
 ) -> None:
     view = node.view
     table, tag = view.bucket_epochs, _tag(node, request.bucket)
@@ -41,14 +41,14 @@ def list_page(
         outdated = view.bucket_epochs is not table or (isinstance(page, Failure) and view.version != version)
         left_ms = int(ends_ms - clock.monotonic_ms())
         if outdated and restarts and left_ms > 0:
-            list_page(node, replica, replace(request, timeout_ms=left_ms), reply, restarts - 1)
+            list_page(node, scanner, replace(request, timeout_ms=left_ms), reply, restarts - 1)
         elif tag != _tag(node, request.bucket):
             reply(Failure("caller", REPLACED))
         else:
             reply(replace(page, cursor=page.cursor + tag) if isinstance(page, KeysPage) and page.cursor else page)
 
     stored = request.bucket if request.bucket == ALL_BUCKETS else table.live(request.bucket)
-    Listing(node, replica, replace(request, bucket=stored, cursor=position), on_page).start()
+    Listing(node, scanner, replace(request, bucket=stored, cursor=position), on_page).start()
 
 
 def _tag(node: NodeContext, bucket: bytes) -> str:

@@ -18,12 +18,12 @@ from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.view import ClusterView
 from quorate.node.buckets.bucket_changes import BucketChanges
 from quorate.node.buckets.conversion import Conversion
 from quorate.node.buckets.epoch_changes import BucketEpochChanges
+from quorate.node.listing.scanner import Scanner
 from quorate.node.membership.candidates import Candidates
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.departure import Departure
@@ -65,7 +65,7 @@ class RingService:
         rings: CurrentRing,
         storage: NodeStorage,
         bootstrap: Bootstrap,
-        replica: Replica,
+        scanner: Scanner,
         own: Member,
         software: str,
         on_departed: Callable[[], None],
@@ -102,7 +102,7 @@ class RingService:
         self.reconfiguration = Reconfiguration(
             ports, view, peers, rings, decisions, self.candidates, gossip, self.plan_bootstrap, driver, self._survey
         )
-        self.buckets = BucketChanges(ports, view, peers, rings, decisions, replica, storage.hints, self._survey)
+        self.buckets = BucketChanges(ports, view, peers, rings, decisions, scanner, storage.hints, self._survey)
         self.secrets = SecretRotation(ports, view, peers, rings, decisions, self.has_guests)
         self.users = UserChanges(ports, view, peers, rings, decisions)
         self.bucket_epochs = BucketEpochChanges(ports, view, peers, rings, decisions, storage, self._survey)

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.failure import Failure
 from quorate.dynamo.gossip.gather import Answers, ask
-from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.messages import Read
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.ring.view import BucketView, Placement
@@ -97,7 +96,7 @@ def _read_near(node: Router, bucket: BucketView, placement: Placement, key: byte
         if r == 1:
             resume(([], []))
             return
-        get = GetOperation(node, bucket, placement, key, r, timeout_ms)
+        get = node.new_get(bucket, placement, key, r, timeout_ms)
 
         def on_read(result: GetResult | Failure) -> None:
             # A read of an absent key can also fail with enough answers, if they come from bootstrapping replicas.

@@ -5,13 +5,13 @@ from __future__ import annotations
 import inspect
 from typing import Any
 
+from quorate.dynamo.quorum import coordinator
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.quorum.put_tally import FAIL, WAIT, JointPutTally
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.versions.records import RecordStore
 from quorate.net.messages import Status
 from quorate.net.requests import RequestTable
-from quorate.node import router
 from quorate.node.node import Node
 from quorate.storage.commit_queue import CommitQueue
 from quorate_testing.sim.faults import ONE_DOWN
@@ -68,7 +68,7 @@ def fallbacks_count_although_the_bucket_is_strict(patches: Patches) -> None:
     def plan(node: Any, placement: Any, strict: bool) -> Any:
         return genuine(node, placement, False)
 
-    genuine = patches.replace(router, "plan_put", plan)
+    genuine = patches.replace(coordinator, "plan_put", plan)
 
 
 @mutant(
@@ -83,7 +83,7 @@ def a_fallback_counts_beside_its_home(patches: Patches) -> None:
         self.covered.clear()
         return genuine(self, member, home)
 
-    genuine = patches.replace(PutOperation, "_held_by", held_by)
+    genuine = patches.replace(PutOperation, "_count_copy", held_by)
 
 
 @mutant(
@@ -106,7 +106,7 @@ def an_acknowledgement_that_comes_twice_counts_twice(patches: Patches) -> None:
 def unknown_is_called_not_done(patches: Patches) -> None:
     def settle(self: Any, verdict: int, silent: Any = None) -> None:
         if verdict == FAIL:
-            self.reply(self.coordinator.peers.failure("unavailable", "not done", []))
+            self.reply(self.parts.peers.failure("unavailable", "not done", []))
             verdict = WAIT
         genuine(self, verdict, silent)
 
@@ -138,7 +138,7 @@ def nobody_stands_in(patches: Patches) -> None:
     def plan(node: Any, placement: Any, strict: bool) -> Any:
         return genuine(node, placement, True)
 
-    genuine = patches.replace(router, "plan_put", plan)
+    genuine = patches.replace(coordinator, "plan_put", plan)
 
 
 @mutant(
@@ -160,7 +160,9 @@ def a_forward_that_comes_twice_is_done_twice(patches: Patches) -> None:
 def expired_requests_are_done(patches: Patches) -> None:
     def without_age(target: Any, name: str) -> None:
         genuine = getattr(target, name)
-        patches.replace(target, name, lambda self, member, message, age_ms: genuine(self, member, message, 0.0))
+        patches.replace(
+            target, name, lambda self, member, message, age_ms, *rest: genuine(self, member, message, 0.0, *rest)
+        )
 
     for name in ("on_write", "on_hinted_write"):
         without_age(Replica, name)

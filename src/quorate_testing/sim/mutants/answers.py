@@ -7,7 +7,6 @@ from copy import copy
 from typing import Any
 
 from quorate.base.errors import DamagedRecord
-from quorate.dynamo.quorum import get_operation, replica
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.get_tally import GetTally
 from quorate.dynamo.repair import bootstrap
@@ -15,6 +14,8 @@ from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.versions import records
 from quorate.dynamo.versions.records import RecordStore
 from quorate.node.batches.batch_replica import BatchReplica
+from quorate.node.listing import scanner
+from quorate.node.plain import get
 from quorate.node.tombstones import sweep
 from quorate.storage.envelope import HEADER_BYTES, digest_of
 from quorate_testing.sim.faults import BIT_FLIP
@@ -40,10 +41,10 @@ def read_stops_one_replica_early(patches: Patches) -> None:
     "a replica must be reachable from some nodes only",
 )
 def fallbacks_answer_although_the_bucket_is_strict(patches: Patches) -> None:
-    def init(self: Any, node: Any, bucket: Any, *rest: Any) -> None:
+    def init(self: Any, parts: Any, restart: Any, bucket: Any, *rest: Any) -> None:
         lenient = copy(bucket)
         lenient.strict = False
-        genuine(self, node, lenient, *rest)
+        genuine(self, parts, restart, lenient, *rest)
 
     genuine = patches.replace(GetOperation, "__init__", init)
 
@@ -83,12 +84,12 @@ def expired_values_are_answered(patches: Patches) -> None:
     def live(record: Any, now_ms: int) -> Any:
         return genuine(record, 0)
 
-    genuine = patches.replace(get_operation, "live_siblings", live)
+    genuine = patches.replace(get, "live_siblings", live)
 
 
 @mutant("Listings contain deleted and expired keys.", ("L",))
 def what_is_dead_is_listed(patches: Patches) -> None:
-    patches.replace(replica, "lives", lambda record, now_ms: bool(record.siblings))
+    patches.replace(scanner, "lives", lambda record, now_ms: bool(record.siblings))
 
 
 @mutant(

@@ -11,7 +11,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.data.session import Session
 from quorate.dynamo.quorum import second_round
-from quorate.node import router, store
+from quorate.node import store
 from quorate.node.buckets import bucket_changes, conversion
 from quorate.node.consensus import register_values
 from quorate.node.crdt import events, sketches
@@ -26,6 +26,7 @@ from quorate.node.membership import metadata, regions
 from quorate.node.membership.plans.succession import with_buckets
 from quorate.node.pages import mark_trees
 from quorate.node.pages.replica.store import PageStore
+from quorate.node.plain import put as plain_put
 from quorate.node.regions.moved_copies import MovedCopy
 from quorate.node.restore import restoring
 from quorate.node.retries import repeats
@@ -256,7 +257,7 @@ def a_range_shows_undecided_values(patches: Patches) -> None:
     faults=("homes",),
 )
 def a_delete_needs_no_replica(patches: Patches) -> None:
-    patches.replace(router, "needs_replica", lambda *arguments: False)
+    patches.replace(plain_put, "needs_replica", lambda *arguments: False)
 
 
 @_of_model("A repeat that is too old to recognise is applied again.", "string", "none", "repeat")

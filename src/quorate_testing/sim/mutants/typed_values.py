@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.dynamo.quorum import replica
 from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS
 from quorate.dynamo.versions.record import Element, Elements, Record
-from quorate.node import values
+from quorate.node import replica, values
 from quorate.node.crdt import missed_writes, writes
 from quorate.node.crdt.elements import amount_in
 from quorate.node.crdt.merge import place_of

@@ -1,0 +1,250 @@
+"""The coordinator of clients' gets and puts (SOSP 2007, §4.5).
+
+Any replica of a key coordinates its requests. Any other node forwards them to a replica. If it reaches none, it
+coordinates as a fallback, so a put with w=1 succeeds as long as one node works (§4.6).
+
+Bad arguments, overload and too few reachable nodes are detected before anything is written, so those failures mean
+"not done".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from quorate.base.errors import CallerError, Overloaded, StorageError
+from quorate.base.failure import Failure
+from quorate.base.limits import BYTES_PER_MS_MIN, RECORD_BYTES_MAX, REQUEST_TIMEOUT_MAX_MS
+from quorate.dynamo.parts import Parts
+from quorate.dynamo.quorum.forward import ForwardOperation
+from quorate.dynamo.quorum.get_operation import GetOperation
+from quorate.dynamo.quorum.jobs import Get, Job, Put
+from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
+from quorate.dynamo.quorum.put_plan import PutPlan, plan_put
+from quorate.dynamo.quorum.requests import GetReply, GetRequest, PlainPutRequest, PutReply
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.versions.new_versions import Coordinated
+from quorate.dynamo.versions.record import Record, encode_record
+from quorate.dynamo.versions.records import Previous
+from quorate.net.messages import NO_PREVIOUS
+
+HELD_BACK: Final = "this node's copy is an old one and is compared with the others first; ask another node"
+JOINING: Final = "no replica of the key can be reached, and this node does not have the data yet; ask another node"
+LEFT: Final = "this node has left the cluster, and no replica can be reached from it; ask another node"
+
+
+class Coordinator:
+    """Serves the paper's get and put. The paths in `node/` extend it, and override its protected methods."""
+
+    def __init__(self, parts: Parts) -> None:
+        self.parts: Final = parts
+        self.ports: Final = parts.ports
+        self.view: Final = parts.view
+        self.peers: Final = parts.peers
+        self.load: Final = parts.load
+        self.restart_get: Callable[[GetRequest, GetReply], None] = self._restart_get
+        self.restart_put: Callable[[Any, PutReply], None] = self._restart_put
+        """These two serve a request from the beginning, because the ring has changed while it ran."""
+
+    # --- Gets ---
+
+    def get(self, get: Get) -> None:
+        refusal = self.refusal("r", get.r, get.bucket.n)
+        if refusal is not None:
+            get.reply(self.load.get_failed(refusal))
+            return
+        get.timeout_ms = get.timeout_ms or self.time_limit_ms(get.request.timeout_ms)
+        if get.placement.coordinates:
+            self._coordinate_get(get)
+        else:
+            self._forward_get(get)
+
+    def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
+        return GetOperation(self.parts, self.restart_get, bucket, placement, key, r, timeout_ms)
+
+    def _restart_get(self, request: GetRequest, reply: GetReply) -> None:
+        self.get(Get(self.view.bucket(request.bucket), request, reply))
+
+    def _coordinate_get(self, get: Get) -> None:
+        self.new_get(get.bucket, get.placement, get.key, get.r, get.timeout_ms).start(get.reply)
+
+    def _forward_get(self, get: Get) -> None:
+        if get.is_forwarded:
+            get.reply(self._cannot_serve(get))
+            return
+        replicas = self.peers.nearest_first(get.placement.others, self.peers.requests.next_turn())
+        ForwardOperation(self.parts, get, replicas, True).start(self._get_as_fallback, self.restart_get)
+
+    def _get_as_fallback(self, get: Get) -> None:
+        """No replica can be reached, so read the hints that the fallbacks hold."""
+        placement = get.placement
+        if get.bucket.strict or not self.view.is_member:
+            why = "no replica of this key could be reached"
+            get.reply(self.load.get_failed(self.peers.failure("unavailable", why, list(placement.replicas))))
+            return
+        # A node that never takes this key's writes, such as one in another region, must not count towards r.
+        r = get.r + (not placement.may_act_as_fallback)
+        self.new_get(get.bucket, placement, get.key, r, get.timeout_ms).start(get.reply)
+
+    # --- Puts: which node coordinates ---
+
+    def put(self, put: Put) -> None:
+        refusal = self.refusal("w", put.w, put.bucket.n_max)
+        size_bytes, limit = len(put.request.value), self.ports.options.value_bytes_max
+        if refusal is None and size_bytes > limit:
+            refusal = Failure("caller", f"the value has {size_bytes} bytes; the limit is {limit}")
+        if refusal is not None:
+            self.refuse(put, refusal)
+        else:
+            self._route(put, size_bytes)
+
+    def _restart_put(self, request: PlainPutRequest, reply: PutReply) -> None:
+        self.put(Put(self.view.bucket(request.bucket), request, reply))
+
+    def refuse(self, put: Put, failure: Failure) -> None:
+        put.reply(self.load.put_failed(failure))
+
+    def _route(self, put: Put, size_bytes: int) -> None:
+        put.timeout_ms = put.timeout_ms or self.time_limit_ms(put.request.timeout_ms, size_bytes)
+        if self._is_good_coordinator(put) and not self._is_read_only_for(put):
+            self.coordinate_put(put)
+        else:
+            self._forward_put(put)
+
+    def _is_good_coordinator(self, put: Put) -> bool:
+        """True for a replica, unless it is still bootstrapping and cannot know what the put has to replace."""
+        bootstrap = self.parts.bootstrap
+        if put.partition not in bootstrap.partitions:
+            return put.placement.coordinates
+        needs_stored_versions = put.request.context is None and not put.is_forwarded
+        return put.placement.coordinates and not needs_stored_versions and put.partition not in bootstrap.held_back
+
+    def _is_read_only_for(self, put: Put) -> bool:
+        return bool(self.parts.read_only_mode.no_growth)
+
+    def _forward_put(self, put: Put) -> None:
+        if put.is_forwarded:
+            put.reply(self._cannot_serve(put))
+        else:
+            self._new_forward(put).start(self._put_as_fallback, self.restart_put)
+
+    def _new_forward(self, put: Put) -> ForwardOperation:
+        # All nodes prefer the same replica, so the puts of one pipeline take effect in their order.
+        replicas = self.peers.in_order(put.placement.others)
+        return ForwardOperation(self.parts, put, replicas, put.bucket.strict or put.request.strict)
+
+    def _cannot_serve(self, job: Job) -> Failure:
+        """The answer to a forwarded request that this node will not coordinate. It is never forwarded again."""
+        why = "it holds no replica of the key"
+        if job.placement.coordinates:
+            why = self.parts.read_only_mode.no_growth or HELD_BACK
+        return Failure("unavailable", f"the node that the request was handed to cannot serve it: {why}")
+
+    def _put_as_fallback(self, put: Put) -> None:
+        refusal = self._refusal_as_fallback(put)
+        if refusal is None:
+            self.coordinate_put(put)
+        else:
+            self.refuse(put, refusal)
+
+    def _refusal_as_fallback(self, put: Put) -> Failure | None:
+        if self._is_read_only_for(put):
+            why = f"no other replica took the write, and this node is read-only: {self.parts.read_only_mode.no_growth}"
+            return Failure("unavailable", why)
+        if not put.placement.may_act_as_fallback:
+            return Failure("unavailable", JOINING if self.view.is_member else LEFT)
+        if put.partition in self.parts.bootstrap.held_back:
+            return Failure("unavailable", HELD_BACK)
+        return None
+
+    # --- Puts: what their coordinator does ---
+
+    def coordinate_put(self, put: Put) -> None:
+        """Choose the nodes that get the put, add its version to the local record, and replicate that record."""
+        plan = self.plan(put.bucket, put.placement, put.w, put.bucket.is_strict(put.placement) or put.request.strict)
+        if not isinstance(plan, PutPlan):
+            put.reply(plan)
+            return
+        try:
+            found = self.local_record(put.key, put.placement, plan)
+            made = self._add_version(put, found)
+        except (CallerError, Overloaded, StorageError) as error:
+            self._on_error(put, error)
+            return
+        if made is not None:
+            self._replicate(put, plan, found, made)
+
+    def plan(self, bucket: BucketView, placement: Placement, w: int, strict: bool) -> PutPlan | Failure:
+        """The nodes that will store a put, or a failure if fewer than `w` can be reached."""
+        plan = plan_put(self.peers, placement, strict)
+        lacking = plan.lacks(bucket.needed(w, placement)) if placement.sides else w - plan.copies[0]
+        if lacking > 0 or (strict and not placement.coordinates):
+            message = f"the write needs {w} nodes and {w - lacking} can be reached"
+            return self.load.put_failed(self.peers.failure("unavailable", message, plan.unusable))
+        return plan
+
+    def local_record(self, key: bytes, placement: Placement, plan: PutPlan) -> Previous:
+        """The record that a put builds on: a replica's own, or a fallback's hints. Raises `StorageError`."""
+        storage = self.parts.storage
+        if placement.coordinates:
+            return storage.records.previous(key)
+        record, marker = storage.hints.held(placement.write_replicas, key, plan.own_replica)
+        return record, marker, NO_PREVIOUS
+
+    def _add_version(self, put: Put, found: Previous) -> Coordinated | None:
+        """Build the record that results from the put, without storing it. None: the put needs no new record."""
+        bucket = put.bucket
+        made = self.parts.storage.versions.coordinate(
+            put.key, found, put.request, bucket.ttl_ms, bucket.last_write_wins
+        )
+        if len(made[1]) > RECORD_BYTES_MAX:
+            refuse_growth(found[0], made[1])
+        return made
+
+    def _on_error(self, put: Put, error: CallerError | Overloaded | StorageError) -> None:
+        if isinstance(error, CallerError):
+            self.refuse(put, Failure("caller", str(error)))
+        elif isinstance(error, Overloaded):
+            self.refuse(put, Failure("overloaded", str(error), [], error.retry_after_ms))
+        else:
+            self.refuse(put, Failure("unavailable", f"this node's disk failed: {error}"))
+
+    def _replicate(self, put: Put, plan: PutPlan, found: Previous, made: Coordinated) -> None:
+        result, body, marker, previous_digest, _ = made
+        record = NewRecord(put.bucket, put.placement, put.key, body, previous_digest)
+        PutOperation(self.parts, record, plan, put.w, put.timeout_ms, result, put.reply).start(marker, found[2])
+
+    # --- Limits ---
+
+    def time_limit_ms(self, asked_ms: int, size_bytes: int = 0) -> int:
+        """The client's time limit, or else this node's, which is longer for a large value."""
+        default_ms = self.ports.options.request_timeout_ms + size_bytes // BYTES_PER_MS_MIN
+        return min(asked_ms or default_ms, REQUEST_TIMEOUT_MAX_MS)
+
+    def refusal(self, name: str, quorum: int, n: int) -> Failure | None:
+        """Check the quorum called `name` ("r" or "w"), and whether this node can take another request."""
+        if not 1 <= quorum <= n:
+            return Failure("caller", f"{name}={quorum} is not possible in this bucket: it must be from 1 to n={n}")
+        if not self.view.serves:
+            return Failure("unavailable", self.parts.rings.why_not_serving)
+        options, load = self.ports.options, self.load
+        if (
+            load.in_flight >= load.concurrency.limit
+            or len(self.peers.requests.pending) >= options.in_flight_requests_max
+            or load.in_flight_bytes >= options.in_flight_bytes_max
+        ):
+            self.ports.count("requests_shed")
+            return Failure("overloaded", "too many requests in flight on this node", [], 100)
+        return None
+
+
+def refuse_growth(record: Record | None, body: bytes) -> None:
+    """Raise `CallerError` if the oversized `body` is larger than `record`.
+
+    A put that shrinks an oversized record is accepted. Otherwise clients could never merge its siblings.
+    """
+    if record is None or len(body) > len(encode_record(record)):
+        raise CallerError(
+            f"the concurrent values of this key would have {len(body)} bytes together, and {RECORD_BYTES_MAX} is the"
+            " limit; get the key, merge its values, and put the result with the context of that get"
+        )

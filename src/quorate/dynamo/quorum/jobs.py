@@ -1,0 +1,52 @@
+"""A client's request together with its place on the ring, as the coordinator passes it from step to step."""
+
+from __future__ import annotations
+
+from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
+from quorate.base.limits import SLOTS
+from quorate.dynamo.quorum.requests import GetReply, GetRequest, PlainPutRequest, PutReply
+from quorate.dynamo.ring.view import BucketView
+
+
+def partition_of(bucket: BucketView, name: bytes, key: bytes) -> int:
+    """Hash a key of the bucket `name` to one of the ring's equal partitions (SOSP 2007, §6.2, strategy 3)."""
+    return slot_of_name(canonical_name(name, key)) * len(bucket.placements) // SLOTS
+
+
+class Job:
+    """The part that gets and puts share."""
+
+    __slots__ = ("bucket", "is_forwarded", "key", "partition", "placement", "timeout_ms")
+
+    def __init__(self, bucket: BucketView, name: bytes, key: bytes, remaining_ms: int) -> None:
+        """`remaining_ms` is the time left for a request that another node has forwarded, and otherwise 0."""
+        self.bucket = bucket
+        self.partition = partition_of(bucket, name, key)
+        self.placement = bucket.placements[self.partition]
+        self.key = storage_key(self.partition, name, key)
+        self.is_forwarded = remaining_ms > 0
+        self.timeout_ms = remaining_ms
+
+
+class Get(Job):
+    """A get that `r` replicas must answer."""
+
+    __slots__ = ("r", "reply", "request")
+
+    def __init__(self, bucket: BucketView, request: GetRequest, reply: GetReply, remaining_ms: int = 0) -> None:
+        super().__init__(bucket, request.bucket, request.key, remaining_ms)
+        self.request = request
+        self.reply = reply
+        self.r = request.r or bucket.r
+
+
+class Put(Job):
+    """A put that `w` nodes must acknowledge."""
+
+    __slots__ = ("reply", "request", "w")
+
+    def __init__(self, bucket: BucketView, request: PlainPutRequest, reply: PutReply, remaining_ms: int = 0) -> None:
+        super().__init__(bucket, request.bucket, request.key, remaining_ms)
+        self.request = request
+        self.reply = reply
+        self.w = request.w or bucket.w

@@ -1,0 +1,225 @@
+"""The consensus path: gets and writes in `conflicts=none` buckets.
+
+Writes wait in their key's queue at its first usable replica, the proposer. A get needs no proposer if a majority of
+the replicas hold the same decided value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from quorate.base.failure import Failure
+from quorate.base.keyspace import split_storage_key
+from quorate.dynamo.quorum.forward import ForwardOperation
+from quorate.dynamo.quorum.get_operation import GetOperation
+from quorate.dynamo.quorum.get_tally import DONE
+from quorate.dynamo.quorum.jobs import Get, Put
+from quorate.dynamo.quorum.requests import GetReply, GetRequest
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.versions.record import Record
+from quorate.node.consensus.proposer import RegisterOperation
+from quorate.node.consensus.registers import is_being_written
+from quorate.node.crdt.key_queues import WaitingRequest
+from quorate.node.crdt.path import OrderedForward, OrderedPath
+from quorate.node.expiry.key_epochs import holds_values
+from quorate.node.path import request_of
+from quorate.node.plain.get import ExtendedGet, result_of
+from quorate.node.plain.put import WITHOUT_CONFLICTS
+from quorate.node.requests import PutRequest
+from quorate.node.transactions.protocol import RESERVE, is_ordinary
+
+if TYPE_CHECKING:
+    from quorate.node.router import Router
+
+
+class ConsensusPath(OrderedPath):
+    """Coordinates the requests of registers."""
+
+    def get(self, get: Get) -> None:
+        get.r = max(get.r, get.bucket.r)  # Fewer than a majority may have missed the last write.
+        super().get(get)
+
+    def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
+        return RegisterGet(self, bucket, placement, key, r, timeout_ms)
+
+    def _coordinate_get(self, get: Get) -> None:
+        if get.placement.sides or get.key in self.node.queues.waiting:
+            self.read_at_proposer(get.key, get.timeout_ms, get.is_forwarded, get.reply)
+            return
+        operation = RegisterGet(self, get.bucket, get.placement, get.key, get.r, get.timeout_ms)
+        operation.is_forwarded = get.is_forwarded
+        operation.start(get.reply)
+
+    def read_at_proposer(self, key: bytes, timeout_ms: int, is_forwarded: bool, reply: GetReply) -> None:
+        """Read a register whose replicas disagree, because a write is running or was interrupted."""
+        _, name, own_key = split_storage_key(key)
+        get = Get(self.view.bucket(name), GetRequest(name, own_key), reply)
+        if is_forwarded or self.peers.in_order(get.placement.replicas)[:1] == [self.ports.number]:
+            self.node.queues.do(key, get.request, get.r, timeout_ms, reply)
+        else:
+            get.timeout_ms = timeout_ms
+            self._forward_get(get)
+
+    def coordinate_put(self, put: Put) -> None:
+        request = request_of(put)
+        if not request.changes or self._passes_move_locks(put, request):
+            self.node.queues.do(put.key, request, put.w, put.timeout_ms, put.reply)
+
+    def serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
+        """Propose the waiting requests together, except those that a transaction holds up."""
+        others: list[WaitingRequest] = []
+        for one in requests:
+            if type(one.request) is PutRequest and one.request.origin_node is not None:
+                # This pop began while the bucket was always writable, and expects a prepare that will not come.
+                one.answer(self.load.put_failed(Failure("unavailable", WITHOUT_CONFLICTS)))
+            else:
+                others.append(one)
+        admitted = self.router.lock_table.admit(key, others)
+        if admitted:
+            RegisterOperation(self.router, key, admitted, done).start()
+        else:
+            done(key)
+
+    def _new_forward(self, put: Put) -> ForwardOperation:
+        node, request = self.router, request_of(put)
+        # Number the write, so that it can be repeated. The sender of a transaction's step finds the outcome itself.
+        if not request.operation and request.delivery is None and is_ordinary(request.step):
+            put.request, put.reply = node.deliveries.open(
+                request, put.reply, node.storage.epochs.born, node.view.version
+            )
+        return RegisterForward(node, put)
+
+
+class RegisterGet(ExtendedGet):
+    """Replies if a majority agrees on a decided value, and otherwise hands the get to the proposer."""
+
+    def __init__(
+        self, path: ConsensusPath, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int
+    ) -> None:
+        super().__init__(path.node, bucket, placement, key, r, timeout_ms)
+        self._path = path
+        self.is_forwarded = False
+
+    def _on_own_record(self, own: int, digest: int, body: bytes) -> int:
+        registers = self.node.storage.registers
+        if self.key in registers.syncing or registers.doubts(self.key):
+            return self.on_failed(own)
+        return self.on_answer(own, digest, body)
+
+    def _on_slow(self, waited_ms: float, hedge_ms: float, retry_ms: float) -> None:
+        """If one replica has not voted and the others are late, stop waiting: the proposer does not need them all."""
+        lacks_vote = len(self.answers) + len(self.awaited) < len(self.placement.replicas)
+        silent = self.node.peers.detector.silent
+        are_late = waited_ms >= retry_ms or all(member in silent for member in self.awaited)
+        if lacks_vote and are_late and not self.answered and not self.unasked:
+            self._ask_proposer()
+        else:
+            super()._on_slow(waited_ms, hedge_ms, retry_ms)
+
+    def _fetch(self) -> None:
+        self._ask_proposer()
+
+    def _fail(self) -> None:
+        if self._remaining_ms() >= 1:
+            self._ask_proposer()
+        else:
+            super()._fail()
+
+    def _finish(self) -> int:
+        return self._ask_proposer() if self.behind(next(iter(self.answers.values()))) else super()._finish()
+
+    def _conclude(self, record: Record | None) -> int:
+        if is_being_written(self.merged):
+            return self._ask_proposer()  # It finds out whether the transaction is committed.
+        if record is not None and len(record.siblings) > 1:
+            record = self.node.storage.values.resolved(record)
+        result = result_of(record, self.key, self.node.ports.clock.wall_ms(), True)
+        if not result.siblings and result.collection is None and record is not None and holds_values(record):
+            return self._ask_proposer()  # The value has expired, which a majority has to decide.
+        return self._answer(result)
+
+    def _ask_proposer(self) -> int:
+        left_ms = int(self._remaining_ms())
+        self._abandon()
+        self._path.read_at_proposer(self.key, left_ms, self.is_forwarded, self.reply)
+        return DONE
+
+
+class RegisterForward(OrderedForward):
+    """Forwards a write to the proposer. A numbered write is repeated freely, because registers apply it only once."""
+
+    def __init__(self, node: Router, put: Put) -> None:
+        super().__init__(node, put)
+        request = request_of(put)
+        # A commit is not repeated here: an intent or a lock could refuse it before its completion record is read.
+        self._is_numbered = request.delivery is not None and is_ordinary(request.step)
+        self._unknown = ""
+        """The reason why a target has reported an unknown outcome, if one has."""
+
+    def _on_failure(self, failure: Failure) -> None:
+        if failure.kind != "unknown" or not self._is_numbered:
+            super()._on_failure(failure)
+            return
+        self._unknown = failure.message  # The target may be stopping, or cut off from the other replicas.
+        self._note_attempt()
+        if self._may_try_next():
+            self._next_target()
+        elif self._may_take_over():
+            self._give_up()
+        else:
+            self._finish(failure)
+
+    def _note_attempt(self) -> None:
+        delivery = self.request.delivery
+        if delivery is None:
+            super()._note_attempt()
+        else:
+            self.may_have_arrived = True
+            self.request = replace(self.request, delivery=replace(delivery, attempt=delivery.attempt + 1))
+
+    def _may_be_repeated(self) -> bool:
+        return self._is_numbered or super()._may_be_repeated()
+
+    def _may_try_next(self) -> bool:
+        return super()._may_try_next() and not self._is_next_proposer()
+
+    def _may_retry(self) -> bool:
+        """The retry budget protects slow replicas, so it does not apply if the target has stopped."""
+        if self._is_numbered and self._has_target_stopped():
+            return True
+        if self._is_numbered and self.job.placement.spans_regions:
+            return False  # A round across regions may just be slow. A second proposer would make both fail.
+        return super()._may_retry()
+
+    def _may_take_over(self) -> bool:
+        return self.job.placement.coordinates if self._is_numbered else super()._may_take_over()
+
+    def _should_take_over(self, is_last_third: bool) -> bool:
+        return super()._should_take_over(is_last_third) or self._is_next_proposer()
+
+    def _is_next_proposer(self) -> bool:
+        """True if the other nodes will send their repeats to this one. Two proposers would outbid each other."""
+        node, placement = self.node, self.job.placement
+        if not (self._is_numbered and placement.coordinates and self.candidates) or node.read_only_mode.reason:
+            return False
+        own = node.ports.number
+        first = next((member for member in placement.replicas if member in (own, self.candidates[0])), 0)
+        return first == own and self.job.partition not in node.bootstrap.partitions
+
+    def _target_may_wait(self) -> bool:
+        """A request for a key's lock waits at the proposer. Avoiding that node would send the unlock elsewhere."""
+        step = self.request.step
+        return step is not None and step.action == RESERVE
+
+    def _request_to_restart(self, left_ms: int) -> Any:
+        request = super()._request_to_restart(left_ms)
+        is_unsent = request.delivery is not None and not request.delivery.attempt
+        if is_unsent and not self.node.view.bucket(request.bucket).serialised:
+            return replace(request, delivery=None)
+        return request
+
+    def _why_unknown(self) -> str:
+        return self._unknown or super()._why_unknown()

@@ -1,0 +1,124 @@
+"""The merging path: writes of counters and collections in always-writable buckets.
+
+All nodes send a key's writes to its first usable replica, which applies them in order. With two coordinators, nearly
+every write would need a second round.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.forward import ForwardOperation
+from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.requests import GetRequest
+from quorate.node.crdt.key_queues import WaitingRequest
+from quorate.node.crdt.operation import ElementOperation
+from quorate.node.leases.lease_table import takes_data
+from quorate.node.leases.move_locks import first_region_ms, needs_one_coordinator
+from quorate.node.path import WITH_CONFLICTS, Path, is_for_register, request_of
+from quorate.node.plain.put import lacks_replica, witnesses_for
+from quorate.node.requests import PutRequest
+from quorate.node.retries.forward import RetryingForward
+
+if TYPE_CHECKING:
+    from quorate.node.router import Router
+
+
+class OrderedForward(RetryingForward):
+    """Forwards a write to the replica that orders the writes of its key."""
+
+    def __init__(self, node: Router, put: Put) -> None:
+        request, others = request_of(put), put.placement.others
+        is_fixed = bool(request.changes) and needs_one_coordinator(request)
+        super().__init__(node, put, list(others) if is_fixed else node.peers.in_order(others))
+        self._origin_nodes = node.origin_nodes
+        if put.placement.first_sides:
+            self.patience_ms += first_region_ms(node, request, put.placement)
+
+    def _on_late_target(self) -> None:
+        """A pop or GETDEL does not wait for a target that has stopped, if this node can find its outcome."""
+        if self._origin_nodes.can_settle(self.request) and self._has_target_stopped():
+            now_ms = self.node.ports.clock.monotonic_ms()
+            # Marking the target as suspect sends the steps that find the outcome to another replica.
+            self.node.peers.detector.suspect(self.target, now_ms, "it has stopped responding during a pop or GETDEL")
+            self._give_up()
+        else:
+            super()._on_late_target()
+
+    def _has_target_stopped(self) -> bool:
+        detector = self.node.peers.detector
+        return self.target in detector.silent or self.target in detector.suspects
+
+
+class OrderedPath(Path):
+    """The part that the merging and consensus paths share: one replica queues the writes of each key."""
+
+    def __init__(self, node: Router) -> None:
+        super().__init__(node, node.live_buckets, node.lone_writes, node.requeuer)
+        self.router: Final = node
+
+    def _on_changes_from_client(self, put: Put) -> None:
+        node, request, reply = self.router, request_of(put), put.reply
+        if not request.timeout_ms:
+            put.timeout_ms += first_region_ms(node, request, put.placement)
+        if takes_data(request.changes):
+            request, reply = node.origin_nodes.open(request, reply, put.timeout_ms)
+        put.request, put.reply = request, node.claims.following_up(request, put.timeout_ms, reply)
+
+    def _is_good_coordinator(self, put: Put) -> bool:
+        if not super()._is_good_coordinator(put):
+            return False
+        own, replicas = self.ports.number, put.placement.replicas
+        if put.is_forwarded or replicas[0] == own:
+            return True
+        if needs_one_coordinator(request_of(put)):
+            return next((one for one in replicas if one == own or self.peers.usable(one)), 0) == own
+        return self.peers.in_order(replicas)[:1] == [own]
+
+    def _new_forward(self, put: Put) -> ForwardOperation:
+        return OrderedForward(self.router, put)
+
+    def _passes_move_locks(self, put: Put, request: PutRequest) -> bool:
+        """False if the write takes or releases a move's lock, or conflicts with one. It has then been handled."""
+        locks = self.router.claims
+        if locks.intercepts(put.key, request, put.w, put.timeout_ms, put.reply):
+            return False
+        if request.lock_token:
+            put.reply = locks.holding(put.key, put.timeout_ms, put.reply)
+        return True
+
+
+class MergingPath(OrderedPath):
+    """Coordinates writes of elements."""
+
+    def coordinate_put(self, put: Put) -> None:
+        node, request, placement = self.router, request_of(put), put.placement
+        if not self._passes_move_locks(put, request):
+            return
+        witnesses = witnesses_for(node, request, put.bucket, placement, put.key, put.w)
+        if witnesses is not None and not (placement.coordinates and witnesses.may_suffice(node)):
+            put.reply(lacks_replica(node, placement))
+        elif placement.first_sides and takes_data(request.changes):
+            node.takes.do(put.key, request, put.w, put.timeout_ms, put.reply)
+        else:
+            node.queues.do(put.key, request, put.w, put.timeout_ms, put.reply)
+
+    def serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
+        """Apply the waiting writes together. Those that were queued while the bucket had `conflicts=none` fail."""
+        writes = [one for one in requests if _merges(one.request)]
+        for one in requests:
+            if one not in writes:
+                failed = self.load.get_failed if isinstance(one.request, GetRequest) else self.load.put_failed
+                one.answer(failed(Failure("unavailable", WITH_CONFLICTS)))
+        if writes:
+            ElementOperation(self.router, key, writes, done).start()
+        else:
+            done(key)
+
+
+def _merges(request: GetRequest | PutRequest) -> bool:
+    if not isinstance(request, PutRequest) or is_for_register(request):
+        return False
+    return bool(request.changes) and not request.condition

@@ -1,0 +1,169 @@
+"""What the plain, merging and consensus paths all add to the paper's coordinator."""
+
+from __future__ import annotations
+
+from typing import Final, cast
+
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.coordinator import Coordinator
+from quorate.dynamo.quorum.forward import ForwardOperation
+from quorate.dynamo.quorum.get_operation import GetOperation
+from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.put_plan import PutPlan
+from quorate.dynamo.ring.buckets import needs_serialised
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.versions.records import Previous
+from quorate.net.waits import run
+from quorate.node.buckets.live_buckets import RETIRED, LiveBuckets
+from quorate.node.buckets.lone_writes import LoneWrites
+from quorate.node.context import NodeContext
+from quorate.node.crdt.changes import IF_KEY_PRESENT, adds_data
+from quorate.node.crdt.elements import EXPIRY
+from quorate.node.leases.requeue import Requeuer
+from quorate.node.membership.regions import shown_region
+from quorate.node.plain.get import ExtendedGet
+from quorate.node.requests import PutRequest
+from quorate.node.retries.forward import RetryingForward
+from quorate.node.transactions.protocol import is_ordinary
+
+WITH_CONFLICTS: Final = "the bucket has just become always writable"
+
+
+def request_of(put: Put) -> PutRequest:
+    """On a full node, every put has the full request."""
+    return cast(PutRequest, put.request)
+
+
+def is_for_register(request: PutRequest) -> bool:
+    """True if `request` was made for a `conflicts=none` bucket, which may have become always writable since."""
+    if request.delivery is not None or request.step is not None:
+        return True
+    changes = request.changes  # In an always-writable bucket, a change of the TTL always has this condition.
+    return len(changes) == 1 and changes[0].name == EXPIRY and not changes[0].conditions & IF_KEY_PRESENT
+
+
+class Path(Coordinator):
+    """Adds the states of buckets, nearly full disks, requeued items and regions."""
+
+    def __init__(
+        self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, requeuer: Requeuer
+    ) -> None:
+        super().__init__(node.parts)
+        self.node: Final = node
+        self.live_buckets: Final = live_buckets
+        self._lone_writes: Final = lone_writes
+        self._requeuer: Final = requeuer
+        self.restart_get, self.restart_put = node.get, node.put  # The bucket may now need another path.
+
+    def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
+        return ExtendedGet(self.node, bucket, placement, key, r, timeout_ms)
+
+    def _route(self, put: Put, size_bytes: int) -> None:
+        request, bucket = request_of(put), put.bucket
+        if (self.node.write_holds.until_ms or bucket.read_only) and self._is_held_up(put, request):
+            return
+        refusal = None if bucket.serialised else self._refusal_of_kind(put, request)
+        if refusal is not None:
+            self.refuse(put, refusal)
+            return
+        if bucket.converting:
+            put.w = max(put.w, bucket.w)
+        changes = request.changes
+        if changes:
+            size_bytes = sum([len(change.value) for change in changes if isinstance(change.value, bytes)])
+        put.timeout_ms = put.timeout_ms or self.node.put_limit_ms(request, size_bytes, len(changes))
+        may_be_lone = put.w == 1 and bool(self.view.other_numbers) and not bucket.serialised
+        if may_be_lone and self._lone_writes.delays(
+            request, put.reply, put.is_forwarded, self._has_caught_up(put), put.timeout_ms
+        ):
+            return
+        if changes and not put.is_forwarded:
+            self._on_changes_from_client(put)
+        is_here = self._is_good_coordinator(put) or (request.is_requeue and self._may_store(put))
+        if is_here and not self._is_read_only_for(put):
+            self.load.traffic.note_write(put.partition, request.bucket, request.key, size_bytes, bool(changes))
+            self.coordinate_put(put)
+        elif request.is_requeue and not (put.is_forwarded or bucket.serialised):
+            run(self._requeuer.put(put.key, request_of(put)), put.reply)
+        else:
+            self._forward_put(put)
+
+    def _has_caught_up(self, put: Put) -> bool:
+        return False
+
+    def _on_changes_from_client(self, put: Put) -> None:
+        """Called for a write of elements on the node that the client has asked, before it is routed."""
+
+    def _is_held_up(self, put: Put, request: PutRequest) -> bool:
+        """Delay or refuse a write during a restore, while the disk is behind, or in a read-only bucket."""
+        holds, refusal = self.node.write_holds, None
+        if holds.until_ms:
+            if not put.is_forwarded and holds.delays(self.restart_put, request, put.reply):
+                return True
+            refusal = holds.refusal(request.bucket)
+        if put.bucket.read_only:
+            refusal = refusal or self.live_buckets.read_only_refusal(request.bucket, request)
+        if refusal is not None:
+            self.refuse(put, refusal)
+        return refusal is not None
+
+    def _refusal_of_kind(self, put: Put, request: PutRequest) -> Failure | None:
+        """Refuse, in an always-writable bucket, a write that needs `conflicts=none`."""
+        if request.condition and not put.is_forwarded:
+            return Failure("caller", needs_serialised(request.bucket))
+        if request.condition or is_for_register(request):
+            return Failure("unavailable", WITH_CONFLICTS)
+        return None
+
+    def _may_store(self, put: Put) -> bool:
+        """True if this node may coordinate a write of an always-writable bucket, as a replica or as a fallback."""
+        bucket, placement = put.bucket, put.placement
+        if bucket.serialised or put.partition in self.node.bootstrap.held_back:
+            return False
+        return placement.coordinates or (placement.may_act_as_fallback and not bucket.is_strict(placement))
+
+    def _is_read_only_for(self, put: Put) -> bool:
+        """A nearly full node still takes removals, and writes that finish a transaction, a pop or a move."""
+        mode = self.node.read_only_mode
+        if not mode.no_growth:
+            return False
+        request = request_of(put)
+        if mode.reason:
+            return True
+        if request.delete or request.is_requeue or request.lock_token:
+            return False
+        if request.changes:
+            return any(map(adds_data, request.changes))
+        return bool(request.value) or is_ordinary(request.step)
+
+    def _new_forward(self, put: Put) -> ForwardOperation:
+        return RetryingForward(self.node, put, self.peers.in_order(put.placement.others))
+
+    def _refusal_as_fallback(self, put: Put) -> Failure | None:
+        placement, view = put.placement, self.node.view
+        if view.is_member and not placement.may_act_as_fallback and not self._is_read_only_for(put):
+            own = view.region or ""
+            regions = dict.fromkeys([view.region_of.get(number, own) for number in placement.replicas])
+            if own not in regions:
+                names = " and ".join(map(shown_region, regions))
+                why = f"this key is stored in {names}, and no replica there can be reached"
+                return self.peers.failure("unavailable", why, list(placement.replicas))
+        refusal = super()._refusal_as_fallback(put)
+        if refusal is None and not put.bucket.serialised and self.live_buckets.has_ended(put.request.bucket):
+            return Failure("unavailable", RETIRED)
+        return refusal
+
+    def plan(self, bucket: BucketView, placement: Placement, w: int, strict: bool) -> PutPlan | Failure:
+        plan = super().plan(bucket, placement, w, strict)
+        if bucket.every_region and isinstance(plan, PutPlan):
+            for replicas in placement.far:
+                if not self.peers.first_usable(replicas):
+                    region = shown_region(self.node.view.region_of[replicas[0]])
+                    message = f"this bucket has w=each, and {region} cannot be reached"
+                    return self.load.put_failed(self.peers.failure("unavailable", message, list(replicas)))
+        return plan
+
+    def local_record(self, key: bytes, placement: Placement, plan: PutPlan) -> Previous:
+        """While this node writes without contact to the others, it uses only new actors (`lone_writes`)."""
+        found, first_actor = super().local_record(key, placement, plan), self.node.storage.first_actor
+        return (found[0], 0, found[2]) if first_actor and found[1] < first_actor else found

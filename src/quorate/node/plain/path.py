@@ -1,0 +1,200 @@
+"""Coordinates gets and puts of whole values in always-writable buckets."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final, cast
+
+from quorate.base.errors import CallerError, Overloaded, StorageError
+from quorate.base.failure import Failure
+from quorate.base.limits import RECORD_BYTES_MAX
+from quorate.dynamo.quorum.coordinator import refuse_growth
+from quorate.dynamo.quorum.jobs import Get, Put
+from quorate.dynamo.quorum.messages import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
+from quorate.dynamo.quorum.put_operation import NewRecord
+from quorate.dynamo.quorum.put_plan import PutPlan
+from quorate.dynamo.versions.new_versions import Coordinated
+from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.dynamo.versions.records import Previous
+from quorate.node.batches.get_batches import GetBatches
+from quorate.node.batches.put_batches import BatchedPut, PutBatches
+from quorate.node.buckets.conversion_rules import revives_elements, settled
+from quorate.node.buckets.live_buckets import LiveBuckets
+from quorate.node.buckets.lone_writes import LoneWrites
+from quorate.node.context import NodeContext
+from quorate.node.crdt.changes import ASSIGN, CLEAR, EXCHANGE, Change
+from quorate.node.crdt.elements import EXPIRY, has_names
+from quorate.node.crdt.rules import rules_of
+from quorate.node.leases.requeue import Requeuer
+from quorate.node.pages.replica.incremental_writes import select
+from quorate.node.pages.replica.paged_puts import PagedPuts
+from quorate.node.pages.selections import LongSelection
+from quorate.node.path import Path, request_of
+from quorate.node.plain.put import element_coordinator, lacks_replica, witnesses_for
+from quorate.node.plain.replacing import PlainPut, ReplacingPut, begin_second_round
+from quorate.node.requests import PutRequest
+from quorate.node.retries import ended_retries, repeat_reads, repeats
+from quorate.node.retries.retention import has_long_list
+from quorate.node.versions.write_rules import HEALTHY
+
+_WOULD_REVIVE: Final = (
+    "the bucket's conflicts are changing, and one more sibling would bring back expired data of this key; retry later"
+)
+
+
+class PlainPath(Path):
+    """Adds batches, the detection of retries and second rounds. Every put that it gets is a `PlainPut`."""
+
+    def __init__(
+        self, node: NodeContext, live_buckets: LiveBuckets, lone_writes: LoneWrites, requeuer: Requeuer
+    ) -> None:
+        super().__init__(node, live_buckets, lone_writes, requeuer)
+        self._paged_puts = PagedPuts(node.storage)
+        self._get_batches, self._put_batches = GetBatches(node), PutBatches(node)
+
+    def _coordinate_get(self, get: Get) -> None:
+        if not self._get_batches.take(get):
+            super()._coordinate_get(get)
+
+    def _has_caught_up(self, put: Put) -> bool:
+        return cast(PlainPut, put).has_caught_up
+
+    def coordinate_put(self, put: Put) -> None:
+        plain, request, node = cast(PlainPut, put), request_of(put), self.node
+        if request.delete or request.ttl_ms > 0 or request.expiry_ms:
+            witnesses = plain.witnesses = witnesses_for(node, request, put.bucket, put.placement, put.key, put.w)
+            if witnesses is not None and not (put.placement.coordinates and witnesses.may_suffice(node)):
+                put.reply(lacks_replica(node, put.placement))
+                return
+        if plain.has_caught_up or not self._asks_others_first(plain, request):
+            super().coordinate_put(put)
+
+    def _asks_others_first(self, put: PlainPut, request: PutRequest) -> bool:
+        """True if the put continues later, because this node cannot tell alone whether it is a late retry."""
+        node, repeated = self.node, request.repeated
+        if (repeated or _may_lack_parts(request)) and repeats.needs_read(node, put.placement, put.key, request):
+            then = partial(self._resume, put)
+            repeat_reads.catch_up(node, put.bucket, put.placement, put.key, request, put.timeout_ms, then)
+            return True
+        if put.first_round is None and not repeated:
+            return False
+        question = ended_retries.question_before(node, put.placement, put.key, request, put.first_round)
+        if question:
+            ended_retries.unless_ended(node, question, put.timeout_ms, put.reply, partial(self._go_on, put))
+        return bool(question)
+
+    def _go_on(self, put: PlainPut, left_ms: int) -> None:
+        put.timeout_ms, put.has_caught_up = left_ms, True
+        self.coordinate_put(put)
+
+    def _resume(self, put: Put, left_ms: int | Failure) -> None:
+        """Route a put again after a wait, in which the ring or the bucket may have changed."""
+        if isinstance(left_ms, Failure):
+            self.refuse(put, left_ms)
+        else:
+            self.node.put(request_of(put), put.reply, left_ms, True)
+
+    def _add_version(self, put: Put, found: Previous) -> Coordinated | None:
+        node, bucket, placement, key = self.node, put.bucket, put.placement, put.key
+        request, first, record = request_of(put), cast(PlainPut, put).first_round, found[0]
+        if first is None and _holds_elements(record) and _is_set_or_del(request):
+            node.put(_as_changes(request, node.ports.clock.wall_ms(), put.timeout_ms), put.reply)
+            return None
+        earlier = repeats.judge(node, placement, key, found, request, put.timeout_ms) if request.operation else None
+        if earlier is None and first is None and request.context is not None:
+            earlier = repeats.lacks_version(node, placement, key, record, request)
+        if earlier is not None and isinstance(earlier, Failure):
+            self.refuse(put, earlier)
+            return None
+        rules = rules_of(node, bucket, placement) if _spares_expired(request) or has_long_list(record) else HEALTHY
+        made = earlier or self._paged_puts.coordinate(
+            key, found, request, bucket.ttl_ms, bucket.last_write_wins, first, rules
+        )
+        if len(made[1]) > RECORD_BYTES_MAX and first is None:
+            refuse_growth(record, made[1])
+        if bucket.converting and not made[4] and not bucket.shows_one:
+            return made[0], _converted(made[1], node.ports.clock.wall_ms()), made[2], made[3], made[4]
+        return made
+
+    def _on_error(self, put: Put, error: CallerError | Overloaded | StorageError) -> None:
+        """A put that replaces a large collection needs long preparation. It runs in steps, and the put starts again."""
+        if not isinstance(error, LongSelection):
+            super()._on_error(put, error)
+            return
+        clock, first = self.ports.clock, cast(PlainPut, put).first_round
+        ends_ms = clock.monotonic_ms() + put.timeout_ms
+
+        def again(failure: Failure | None) -> None:
+            left_ms = max(1, int(ends_ms - clock.monotonic_ms()))
+            if first is None or failure is not None:
+                self._resume(put, failure or left_ms)
+            else:
+                begin_second_round(self.node, put.key, first, put.w, left_ms, put.request.strict, put.reply)
+
+        select(self.node, error, ends_ms, again)
+
+    def _replicate(self, put: Put, plan: PutPlan, found: Previous, made: Coordinated) -> None:
+        """Store and send the new record: in a batch, or with an operation of its own."""
+        node, request, placement, key = self.node, put.request, put.placement, put.key
+        result, body, marker, previous_digest, replaces_all = made
+        flags = put.bucket.flags
+        if replaces_all:
+            flags |= FLAG_REPLACES_ALL if request.context is None else FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS
+        if request.operation and placement.coordinates:
+            node.storage.recent.note(key, request.operation, request.value, request.delete)
+        if result.context.ended and placement.coordinates:
+            node.storage.endings.note(key, found[0], decode_record(body))
+        witnesses = cast(PlainPut, put).witnesses if replaces_all else None
+        uncertain, replaces_elements = replaces_all and node.bootstrap.may_lack_writes(key), _holds_elements(found[0])
+        if witnesses is None and not uncertain and not replaces_elements and self._put_batches.takes(put, plan, body):
+            self._put_batches.add(BatchedPut(put, plan, body, flags, previous_digest, result), marker, found[2])
+            return
+        record = NewRecord(put.bucket, placement, key, body, previous_digest)
+        record.flags = flags
+        operation = ReplacingPut(node, record, plan, put.w, put.timeout_ms, result, put.reply)
+        operation.uncertain_copies, operation.witnesses = int(uncertain), witnesses
+        if replaces_elements:
+            operation.element_coordinator = element_coordinator(node, placement)
+        operation.start(marker, found[2])
+
+
+def _may_lack_parts(request: PutRequest) -> bool:
+    """True if the request's context may be incomplete, because the key has counters or many retries."""
+    context = request.context
+    return context is not None and (bool(context.marks) or repeats.needs_version(context))
+
+
+def _holds_elements(record: Record | None) -> bool:
+    """True if `record` holds a counter or a collection."""
+    return record is not None and has_names(record.elements)
+
+
+def _spares_expired(request: PutRequest) -> bool:
+    return request.context is not None and bool(request.context.since or request.context.unread)
+
+
+def _is_set_or_del(request: PutRequest) -> bool:
+    return request.context is None and not request.operation and not request.content_type
+
+
+def _as_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> PutRequest:
+    """Rewrite a SET or DEL of a counter or collection for the merging path, which orders it with the increments."""
+    changes = [Change(CLEAR, b"")]
+    if not request.delete:
+        changes.append(Change(EXCHANGE, b"", request.value))
+        if request.ttl_ms >= 0 or request.expiry_ms:
+            changes.append(Change(ASSIGN, EXPIRY, request.lifetime(0, now_ms)[1]))
+    return PutRequest(
+        request.bucket, request.key, w=request.w, timeout_ms=timeout_ms, strict=request.strict, changes=tuple(changes)
+    )
+
+
+def _converted(body: bytes, now_ms: int) -> bytes:
+    """Convert a put's record while its bucket changes its kind, because the conversion may have passed this key.
+
+    Raises `Overloaded` if that would bring back expired elements. Only the merge of all replicas may drop those.
+    """
+    record = settled(decode_record(body), "siblings", now_ms)
+    if revives_elements(record, now_ms):
+        raise Overloaded(_WOULD_REVIVE, 1_000)
+    return encode_record(record)

@@ -1,0 +1,205 @@
+"""The put of a full node. W acknowledgements are not always enough for its reply.
+
+It may also wait for replicas that know what it has to replace (`second_round`), for the replicas that must store a
+removal (`node.tombstones.witnesses`), or for other regions.
+"""
+
+from __future__ import annotations
+
+from typing import ClassVar, Final
+
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.messages import (
+    FLAG_CHANGES_ELEMENTS,
+    FLAG_KEEPS_ELEMENTS,
+    FLAG_REPLACES_ALL,
+    Conflict,
+    WriteReply,
+)
+from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
+from quorate.dynamo.quorum.put_plan import PutPlan
+from quorate.dynamo.quorum.put_tally import WAIT
+from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
+from quorate.dynamo.quorum.requests import PutReply, PutResult
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.net.messages import PeerReply, Status
+from quorate.node.buckets.live_buckets import RETIRED
+from quorate.node.context import NodeContext
+from quorate.node.crdt.removals import NEEDS_REPLICA, needs_replica
+from quorate.node.pages.messages import PagesPush
+from quorate.node.requests import PutRequest
+from quorate.node.tombstones.witnesses import Witnesses, witnesses_of
+
+WITHOUT_CONFLICTS: Final = "the bucket has just changed to conflicts=none"
+
+_OK: Final = int(Status.OK)
+_CONFLICT: Final = int(Status.CONFLICT)
+_UNCERTAIN: Final = int(Status.UNCERTAIN)
+
+
+def witnesses_for(
+    node: NodeContext, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
+) -> Witnesses | None:
+    """The replicas that must store `request`, or None if any `w` nodes are enough."""
+    if bucket.serialised or not needs_replica(request, bucket.last_write_wins, node.view.names, placement.all_replicas):
+        return None
+    return witnesses_of(node, request, bucket, placement, key, w)
+
+
+def lacks_replica(node: NodeContext, placement: Placement) -> Failure:
+    """The refusal of a removal that too few replicas would store."""
+    return node.load.put_failed(node.peers.failure("unavailable", NEEDS_REPLICA, list(placement.others)))
+
+
+def element_coordinator(node: NodeContext, placement: Placement) -> int:
+    """The other replica that coordinates the key's writes of elements, or 0 if this node does."""
+    first = node.peers.in_order(placement.replicas)[:1]
+    return first[0] if first and first[0] != node.ports.number else 0
+
+
+class ExtendedPut(PutOperation):
+    """Collects the conflicts that replicas report. Subclasses resolve them in a second round."""
+
+    reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply, Conflict)
+
+    def __init__(
+        self,
+        node: NodeContext,
+        record: NewRecord,
+        plan: PutPlan,
+        w: int,
+        timeout_ms: int,
+        result: PutResult,
+        reply: PutReply,
+        outcomes: RequestOutcomes | None = None,
+    ) -> None:
+        super().__init__(node.parts, record, plan, w, timeout_ms, result, reply, outcomes)
+        self.node = node
+        self.conflicts: list[Conflict] = []
+        self.uncertain_copies = 0
+        """How many nodes with the record are bootstrapping, and may lack the versions that it has to replace."""
+        self.witnesses: Witnesses | None = None
+        self.element_coordinator = 0
+        """The replica that coordinates the elements which this put replaces. The reply waits for it unless it is
+        slow."""
+        self.push: PagesPush | None = None
+        """The new pages of the record."""
+        self._regions_awaited = len(record.placement.far) if record.bucket.every_region else 0
+        self._regions_missed = 0
+
+    def take_over(self, number: int, version: int, acknowledged: list[int]) -> None:
+        """Continue a put that leaves its batch. If it has its quorum, the batch has already replied."""
+        table = self.node.peers.requests
+        table.close(self.id)
+        self.id, self.version = number, version
+        table.pending[number] = self
+        if acknowledged:
+            self.sent = self.committed = True
+        for member in acknowledged:
+            self.on_acknowledged(member)
+        if self.decided:
+            self.node.load.in_flight -= 1
+
+    def _send(self) -> None:
+        super()._send()
+        if self.placement.far:
+            done = self._on_region if self.bucket.every_region else None
+            self.node.cross_region.send(self.key, self.body, self.bucket.flags, self.placement, done, self.push)
+
+    def _on_region(self, stored: bool) -> None:
+        self._regions_awaited -= 1
+        self._regions_missed += not stored
+        if self.waits:
+            self._act_on(WAIT)
+
+    def _on_status(self, member: int, status: int, message: PeerReply) -> None:
+        if status != _OK and isinstance(message, Conflict) and message.held and self._defers(member, message):
+            return
+        if self.witnesses is not None and status in (_OK, _CONFLICT, _UNCERTAIN):
+            self.witnesses.on_stored(member, status != _UNCERTAIN)
+        if status in (_CONFLICT, _UNCERTAIN):
+            if isinstance(message, Conflict):
+                self.conflicts.append(message)
+            self.uncertain_copies += status == _UNCERTAIN
+            status = _OK
+        super()._on_status(member, status, message)
+
+    def _defers(self, member: int, message: Conflict) -> bool:
+        """Called for a conflict that carries a record. True if it is delivered again when its pages are here."""
+        return False
+
+    def on_silent(self, member: int) -> None:
+        if member == self.element_coordinator:
+            self.element_coordinator = 0
+        if self.waits:
+            self._act_on(WAIT)
+
+    def _on_slow(self, slow: list[int], left_ms: float) -> None:
+        super()._on_slow(slow, left_ms)
+        if self.element_coordinator:
+            self.on_silent(self.element_coordinator)
+
+    def _on_quorum(self, is_deadline: bool) -> None:
+        lacks_witnesses = self.witnesses is not None and not self.witnesses.suffice()
+        self.waits = (lacks_witnesses or self.uncertain_copies > 0) and self._awaits_replica(lacks_witnesses)
+        if self.element_coordinator and self.element_coordinator in self.awaited:
+            self.waits = True
+        if self.waits:
+            return
+        is_unknown = lacks_witnesses or (bool(self.conflicts) and not self._may_repeat())
+        if self.conflicts and not is_unknown:
+            body, left_ms = self.body, self._left_ms()
+            self.awaited.clear()
+            self.node.load.in_flight -= 1
+            self._close()
+            self._begin_second_round(body, left_ms)
+            return
+        self.waits = self._regions_awaited > 0 and not self._regions_missed and not is_deadline
+        if not self.waits:
+            self._answer(self.result if not is_unknown and self._is_complete() else self._unknown(), self.awaited)
+
+    def _may_repeat(self) -> bool:
+        """True if a second round may follow."""
+        return False
+
+    def _begin_second_round(self, body: bytes, left_ms: int) -> None:
+        raise NotImplementedError
+
+    def _awaits_replica(self, even_suspected: bool) -> bool:
+        """True if a replica that may know what this put has to replace has yet to answer."""
+        node, write_replicas = self.node, self.placement.write_replicas
+        return any(
+            member in write_replicas and member != node.ports.number and (even_suspected or node.peers.usable(member))
+            for member in self.awaited
+        )
+
+    def _is_complete(self) -> bool:
+        """True if the put has reached all regions that it must, and would have heard of every earlier strict put."""
+        if self._regions_awaited or self._regions_missed:
+            return False
+        if not self.uncertain_copies or not self.plan.strict:
+            return True
+        certain = self.acknowledged - self.uncertain_copies
+        return not self.placement.sides and certain > len(self.placement.write_replicas) - self.needed
+
+    def _unknown(self) -> Failure:
+        text = "the write is stored; only nodes that are out of reach know whether it has replaced what was there"
+        if self._regions_awaited or self._regions_missed:
+            text = "the write is stored in this region, and other regions get it when they can be reached"
+        return self.node.peers.failure("unknown", text, self.failed)
+
+    def _why_no_restart(self, bucket: BucketView) -> str:
+        if self.node.view.is_retired(self.key):
+            return RETIRED
+        return f"{WITHOUT_CONFLICTS}; read the key, and repeat the write if it is missing" if bucket.serialised else ""
+
+    def _new_attempt(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> PutOperation:
+        record.flags |= self.flags & (FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS | FLAG_CHANGES_ELEMENTS)
+        successor = self._same_kind(record, plan, w, timeout_ms)
+        successor.uncertain_copies, successor.conflicts = self.uncertain_copies, self.conflicts
+        if self.witnesses is not None:
+            successor.witnesses = Witnesses(self.node, record.placement, self.key, self.witnesses.needed)
+        return successor
+
+    def _same_kind(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> ExtendedPut:
+        return ExtendedPut(self.node, record, plan, w, timeout_ms, self.result, self.reply)
