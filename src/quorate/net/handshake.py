@@ -64,12 +64,11 @@ from quorate.base.errors import PeerError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, UPGRADE_ADVICE
 from quorate.base.members import Departed, Member
 from quorate.net.framing import Body
-from quorate.node.membership.secrets import ACCEPTED_MAX
 
 MAGIC: Final = "quorate"
 NONCE_BYTES: Final = 32
 REASON_CHARACTERS_MAX: Final = 400
-MACS_MAX: Final = ACCEPTED_MAX
+MACS_MAX: Final = 2
 CANDIDATE: Final = 0
 """The number of a node that is no member yet."""
 _CODE_CHARACTERS_MAX: Final = 64

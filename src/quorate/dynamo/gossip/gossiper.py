@@ -7,6 +7,7 @@ program. The generation, which makes it outrank what an earlier incarnation said
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from typing import Final
 
 from msgspec.structs import replace
@@ -25,11 +26,8 @@ from quorate.dynamo.gossip.gossip import (
     RingRank,
     next_generation,
 )
-from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.local_ring import LocalRing
 from quorate.dynamo.ring.view import ClusterView
-from quorate.node.peers.clocks import Clocks
-from quorate.node.transactions.emptied_note import EmptiedNote
 from quorate.storage.documents import load_whole, sealed
 
 log = logging.getLogger(__name__)
@@ -44,20 +42,18 @@ class GossipRounds:
     def __init__(
         self,
         ports: Ports,
-        view: ClusterView,
-        clocks: Clocks,
         rings: LocalRing,
-        bootstrap: Bootstrap,
-        emptied: EmptiedNote,
         own: Member,
         software: str,
+        lacks_writes: Callable[[], bool],
+        on_time: Callable[[int, int], None],
     ) -> None:
+        """`lacks_writes()` supplies `MemberFacts.lacks_writes`. `on_time(member, wall_ms)` receives peers' clocks."""
         self._ports = ports
-        self._view = view
-        self._clocks = clocks
+        self._view = rings.view
         self._rings = rings
-        self._bootstrap = bootstrap
-        self._emptied = emptied
+        self._lacks_writes = lacks_writes
+        self._on_time = on_time
         self._own = own
         self._software = software
         self.filled: RingRank = NOTHING_FILLED
@@ -78,7 +74,7 @@ class GossipRounds:
     def on_gossip(self, member: int, message: GossipMessage) -> None:
         """Raises `PeerError`."""
         if isinstance(message, GossipSyn):
-            self._clocks.on_time(member, message.wall_ms)
+            self._on_time(member, message.wall_ms)
         heard = self._gossip.receive(message, self._ports.clock.wall_ms() + CLOCKS_APART_MAX_MS)
         if heard.answer is not None:
             self._ports.transport.send(member, heard.answer)
@@ -106,7 +102,7 @@ class GossipRounds:
             client_address=own.client_address,
             http_address=own.http_address,
             software=self._software,
-            lacks_writes=self._bootstrap.lacks_writes() or bool(self._emptied.notice),
+            lacks_writes=self._lacks_writes(),
         )
 
     def _round(self) -> None:

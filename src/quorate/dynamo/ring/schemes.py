@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.base.limits import REGIONS_MAX
+from quorate.base.limits import REGIONS_MAX, REPLICAS_MAX
 
 ALL: Final = 0
 """Stands for all regions where a set of them is named by its bits."""
@@ -21,6 +21,8 @@ which a plan changes any of that, `scheme_of`."""
 _SHIFT: Final = 8
 _COPIED: Final = 1 << 2 * _SHIFT - 1
 """In a bit that no n needs, because schemes are stored in four bytes."""
+
+assert REPLICAS_MAX < 1 << _SHIFT - 1 and REGIONS_MAX < _SHIFT
 
 
 def scheme_of(

@@ -25,7 +25,6 @@ from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.plain_text import shell_word
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.address import split_address
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import Candidacy, CandidacyReply
@@ -33,6 +32,7 @@ from quorate.node.membership.metadata import without_secrets
 from quorate.node.membership.plans.obstacles import removal_of
 from quorate.node.membership.reachable_members import Present, find_reachable
 from quorate.node.membership.secrets import id_of_key
+from quorate.node.membership.view import NodeView
 from quorate.node.membership.workers import called
 
 log = logging.getLogger(__name__)
@@ -46,7 +46,7 @@ assert WORKERS_MAX <= CANDIDATES_MAX, "all workers of a host can wait to be join
 class Candidates:
     """By id."""
 
-    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, rings: CurrentRing) -> None:
+    def __init__(self, ports: Ports, view: NodeView, peers: Peers, rings: CurrentRing) -> None:
         self._ports = ports
         self._view = view
         self._peers = peers

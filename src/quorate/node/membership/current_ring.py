@@ -34,13 +34,13 @@ from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, Witness
 from quorate.compat.rings import migrated_ledger, must_fill_again
 from quorate.dynamo.ring.local_ring import LocalRing, Versioned
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.messages import PeerMessage
 from quorate.node.membership.metadata import leaves_out, of_value, without_newer_secrets
 from quorate.node.membership.paxos.chain import RingChain, Verdict
 from quorate.node.membership.paxos.ledger import Held, LedgerState, Memory, forgotten
 from quorate.node.membership.paxos.protocol import Announcement, RingAsk, RingValue
 from quorate.node.membership.plans.succession import hosts_of
+from quorate.node.membership.view import NodeView
 from quorate.storage.documents import load, sealed
 
 log = logging.getLogger(__name__)
@@ -77,6 +77,8 @@ class _Parked(msgspec.Struct, gc=False):
 class CurrentRing(LocalRing):
     """One node's rings. Made before everything else, since all parts look at its `view`."""
 
+    view: NodeView
+
     def __init__(
         self,
         ports: Ports,
@@ -108,7 +110,7 @@ class CurrentRing(LocalRing):
         self._founding = founding
         self._present = saved.ring
         """What the view shows."""
-        super().__init__(ClusterView(ports.number, of_value(saved.ring)))
+        super().__init__(NodeView(ports.number, of_value(saved.ring)))
         self.left_none_ms = ports.clock.wall_ms() if saved.ring.version > 1 or saved.wiped else 0
         """No bucket has left `conflicts=none` after this Unix time; 0: never. The ring does not tell, so after a start
         this is the time of the start."""
@@ -147,7 +149,7 @@ class CurrentRing(LocalRing):
 
     @property
     def why_not_serving(self) -> str:
-        """Why this node serves nothing (`ClusterView.serves`)."""
+        """Why this node serves nothing (`NodeView.serves`)."""
         return self.view.wrong_clock or (WIPED if self.chain.wiped else NOT_TOLD)
 
     @property

@@ -22,8 +22,8 @@ from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.ring.transition import Stage, Transition
-from quorate.dynamo.ring.view import ClusterView
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.view import NodeView
 from quorate.node.storage import NodeStorage
 
 log = logging.getLogger(__name__)
@@ -40,7 +40,7 @@ class Departure:
     def __init__(
         self,
         ports: Ports,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         load: Load,
         rings: CurrentRing,

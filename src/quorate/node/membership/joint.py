@@ -60,7 +60,6 @@ Change = tuple[tuple[int, ...], tuple[int, ...]]
 
 Lists = PreferenceLists | ListsTogether
 
-assert REPLICAS_MAX < 1 << _SHIFT - 1 and REGIONS_MAX < _SHIFT
 
 
 class JointPlacement(msgspec.Struct, frozen=True, gc=False):
@@ -99,10 +98,6 @@ class JointPlacement(msgspec.Struct, frozen=True, gc=False):
     @property
     def changing(self) -> bool:
         return len(self.sides) > 1
-
-    def coordinates(self, number: int) -> bool:
-        """Is this member a replica to be asked, so that it may coordinate requests? Others forward them."""
-        return number in self.replicas
 
     def stores(self, number: int) -> bool:
         """Does this member keep the partition's records? If not, it hands over what it has and forgets it."""

@@ -19,12 +19,12 @@ from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import run
 from quorate.node.buckets.bucket_changes import known_everywhere
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
+from quorate.node.membership.view import NodeView
 from quorate.node.reports.messages import StatusRequest
 from quorate.node.store import Admin
 
@@ -39,7 +39,7 @@ class LevelChanges:
     """The feature level of this cluster, shown and raised from this node."""
 
     def __init__(
-        self, ports: Ports, view: ClusterView, peers: Peers, rings: CurrentRing, decisions: RingDecisions
+        self, ports: Ports, view: NodeView, peers: Peers, rings: CurrentRing, decisions: RingDecisions
     ) -> None:
         self._ports = ports
         self._view = view

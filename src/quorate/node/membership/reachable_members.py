@@ -15,8 +15,8 @@ from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.ring.view import ClusterView
 from quorate.node.membership.messages import ReachableAsk, ReachableReply
+from quorate.node.membership.view import NodeView
 
 PROBE_TIMEOUT_MS: Final = 700
 """A member that takes longer to answer is not running well enough to hand anything over."""
@@ -27,7 +27,7 @@ Present = dict[int, list[int]]
 
 
 def find_reachable(
-    ports: Ports, view: ClusterView, peers: Peers, members: Collection[int], done: Callable[[Present, int], None]
+    ports: Ports, view: NodeView, peers: Peers, members: Collection[int], done: Callable[[Present, int], None]
 ) -> None:
     """Find out which of `members` answer this node, or any other member: `done(present, how many have tried)`."""
     present: Present = {}

@@ -29,7 +29,6 @@ from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import run
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import StandingAsk
@@ -37,6 +36,7 @@ from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority
 from quorate.node.membership.secrets import KEY_BYTES, ClusterSecret
+from quorate.node.membership.view import NodeView
 from quorate.node.store import Admin, RotationStep
 
 ASK_TIMEOUT_MS: Final = 500.0
@@ -50,7 +50,7 @@ class SecretRotation:
     def __init__(
         self,
         ports: Ports,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         rings: CurrentRing,
         decisions: RingDecisions,

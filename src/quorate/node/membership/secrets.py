@@ -23,9 +23,10 @@ from typing import Final
 
 import msgspec
 
+from quorate.net.handshake import MACS_MAX
 from quorate.base.ranges import Reason, Text
 
-ACCEPTED_MAX: Final = 2
+ACCEPTED_MAX: Final = MACS_MAX
 """Pairs that a cluster accepts at a time."""
 KEY_BYTES: Final = 32
 _ID_DIGITS: Final = 32

@@ -16,10 +16,8 @@ from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip import gossip as gossiped
 from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.gossip.gossiper import GossipRounds
-from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.repair.bootstrap import Bootstrap
-from quorate.dynamo.ring.view import ClusterView
 from quorate.node.buckets.bucket_changes import BucketChanges
 from quorate.node.buckets.conversion import Conversion
 from quorate.node.buckets.epoch_changes import BucketEpochChanges
@@ -39,6 +37,8 @@ from quorate.node.membership.plans.driver import UNASKED, PlanDriver
 from quorate.node.membership.plans.reconfiguration import Reconfiguration
 from quorate.node.membership.reachable_members import on_reachable_ask
 from quorate.node.membership.secret_rotation import SecretRotation
+from quorate.node.membership.view import NodeView
+from quorate.node.peers.peers import NodePeers
 from quorate.node.storage import NodeStorage
 from quorate.node.transactions.emptied_check import EmptiedCheck
 from quorate.node.transactions.messages import TracesAsk, TracesReply
@@ -59,8 +59,8 @@ class RingService:
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
-        peers: Peers,
+        view: NodeView,
+        peers: NodePeers,
         load: Load,
         rings: CurrentRing,
         storage: NodeStorage,
@@ -87,7 +87,14 @@ class RingService:
         """The same of its secrets."""
         self.decisions = decisions = RingDecisions(ports, read_only_mode, view, peers, rings)
         self._recovery = VoterRecovery(ports, view, rings)
-        self.gossip = gossip = GossipRounds(ports, view, peers.clocks, rings, bootstrap, storage.emptied, own, software)
+        self.gossip = gossip = GossipRounds(
+            ports,
+            rings,
+            own,
+            software,
+            lambda: bootstrap.lacks_writes() or bool(storage.emptied.notice),
+            peers.clocks.on_time,
+        )
         self.plan_bootstrap = PlanBootstrap(
             ports, read_only_mode, view, peers, rings, storage, bootstrap, self._on_filled
         )

@@ -17,7 +17,7 @@ from typing import Final
 
 from quorate.base.node_ports import Ports
 from quorate.dynamo.ring.buckets import majority
-from quorate.dynamo.ring.view import ClusterView
+from quorate.node.membership.view import NodeView
 
 _ADVICE: Final = "Correct the clock, and run chrony or systemd-timesyncd on all hosts"
 
@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 class Clocks:
     """One node's comparison of clocks."""
 
-    def __init__(self, ports: Ports, view: ClusterView) -> None:
+    def __init__(self, ports: Ports, view: NodeView) -> None:
         self._ports = ports
         self._view = view
         self._epochs_ms: dict[int, float] = {}

@@ -1,7 +1,7 @@
 """Introductions: two nodes compare what they know of each other's stores before either uses the other.
 
 The handshake proves who the peer is, not what became of its store: it may be new, or an older copy of itself. So a
-connection begins with an `Introduction` in each direction. A member counts as connected (`Peers.connected`) only
+connection begins with an `Introduction` in each direction. A member counts as connected (`NodePeers.connected`) only
 once it has answered this node's introduction; by then both have judged what the other said. Reads, writes, hints and
 exchanges all start from there, so none of them ever meets a store that has not been judged.
 
@@ -19,10 +19,10 @@ from typing import Final
 
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.gather import Answers, ask
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.messages import PeerMessage
+from quorate.node.membership.view import NodeView
 from quorate.node.peers.messages import Introduction, IntroductionReply, StoreState
+from quorate.node.peers.peers import NodePeers
 
 FIRST_TIMEOUT_MS: Final = 500
 TIMEOUT_MAX_MS: Final = 8_000
@@ -37,8 +37,8 @@ class Introductions:
     def __init__(
         self,
         ports: Ports,
-        view: ClusterView,
-        peers: Peers,
+        view: NodeView,
+        peers: NodePeers,
         state: Callable[[], StoreState],
         on_introduced: Callable[[int], None],
     ) -> None:

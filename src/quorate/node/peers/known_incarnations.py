@@ -40,10 +40,10 @@ from quorate.dynamo.gossip.gather import ask
 from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.bootstrap import Bootstrap
-from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import EPOCH_MASK
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.paxos.protocol import majority
+from quorate.node.membership.view import NodeView
 from quorate.node.peers.incarnations import (
     COEXISTENCE_MS,
     CONTACTS_MAX,
@@ -146,7 +146,7 @@ class Incarnations:
     def __init__(
         self,
         ports: Ports,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         rings: CurrentRing,
         storage: NodeStorage,

@@ -14,8 +14,8 @@ from typing import Final
 
 from quorate.base.limits import PUBLISHED_WAITING_BYTES_MAX
 from quorate.base.node_ports import Ports
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.dispatch import Dispatch
+from quorate.node.membership.view import NodeView
 from quorate.node.peers.messages import Published
 
 Deliver = Callable[[bytes, bytes, bool], None]
@@ -25,7 +25,7 @@ Deliver = Callable[[bytes, bytes, bool], None]
 class Publishing:
     """Of one node."""
 
-    def __init__(self, ports: Ports, view: ClusterView, dispatch: Dispatch) -> None:
+    def __init__(self, ports: Ports, view: NodeView, dispatch: Dispatch) -> None:
         self._ports: Final = ports
         self._view: Final = view
         self._deliver: Deliver = lambda channel, message, sharded: None

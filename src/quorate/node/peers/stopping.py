@@ -14,8 +14,8 @@ from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import pause, run
+from quorate.node.membership.view import NodeView
 from quorate.node.peers.introductions import Introductions
 from quorate.node.peers.messages import Stopping
 
@@ -32,7 +32,7 @@ class OrderlyStop:
     def __init__(
         self,
         ports: Ports,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         load: Load,
         introductions: Introductions,

@@ -14,13 +14,13 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import run
 from quorate.node.buckets.bucket_changes import known_everywhere
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority
+from quorate.node.membership.view import NodeView
 from quorate.node.store import Admin
 from quorate.node.users.users import PasswordHash, User, UserChange, changed_users, users_document, without_user
 
@@ -31,7 +31,7 @@ class UserChanges:
     """The users of this cluster, changed from this node."""
 
     def __init__(
-        self, ports: Ports, view: ClusterView, peers: Peers, rings: CurrentRing, decisions: RingDecisions
+        self, ports: Ports, view: NodeView, peers: Peers, rings: CurrentRing, decisions: RingDecisions
     ) -> None:
         self._ports = ports
         self._view = view

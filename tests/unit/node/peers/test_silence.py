@@ -9,8 +9,8 @@ import pytest
 
 from quorate.dynamo.gossip.failure_detector import FailureDetector
 from quorate.dynamo.gossip.messages import Probe
+from quorate.dynamo.gossip.peers import LATE_MS
 from quorate.dynamo.gossip.silence import ASIDE_MS_MAX, SILENT_MS, TIMES_USUAL, Silence
-from quorate.dynamo.gossip.silence_check import LATE_MS, check_silence
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, Write
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.net.requests import AGED_TURNS, TICK_MS, RequestTable
@@ -288,9 +288,9 @@ def test_a_turn_that_came_late_judges_nobody() -> None:
     cluster.muted = {2}
     start_reads(cluster, 50)
     now_ms = cluster.world.now_ms
-    check_silence(node.peers, node.ports, now_ms, LATE_MS + 1)
+    node.peers._check_silence(now_ms, LATE_MS + 1)
     assert not node.peers.detector.silent
-    check_silence(node.peers, node.ports, now_ms, 0.0)
+    node.peers._check_silence(now_ms, 0.0)
     assert node.peers.detector.silent == {2: True}
 
 

@@ -12,11 +12,11 @@ from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import pause
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import StandingAsk
 from quorate.node.membership.paxos.protocol import majority
+from quorate.node.membership.view import NodeView
 
 PATIENCE_MS: Final = 3_000
 ASK_TIMEOUT_MS: Final = 500
@@ -24,7 +24,7 @@ ASK_INTERVAL_MS: Final = 20
 NO_MAJORITY: Final = Failure("unavailable", "this node cannot reach a majority of the members")
 
 
-async def confirm_ring(ports: Ports, view: ClusterView, peers: Peers, rings: CurrentRing) -> Failure | None:
+async def confirm_ring(ports: Ports, view: NodeView, peers: Peers, rings: CurrentRing) -> Failure | None:
     """See `node.store.ClusterAdmin.confirm_ring`."""
     if not view.serves:
         return Failure("unavailable", rings.why_not_serving)

@@ -26,7 +26,6 @@ from quorate.base.node_ports import Ports
 from quorate.base.plain_text import shell_word
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import Wait
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.metadata import ClusterMetadata, Fate, fate_of, following, of_value
@@ -43,6 +42,7 @@ from quorate.node.membership.paxos.protocol import (
     RingValue,
 )
 from quorate.node.membership.plans.succession import check_succession
+from quorate.node.membership.view import NodeView
 
 log = logging.getLogger(__name__)
 
@@ -83,7 +83,7 @@ class RingDecisions:
     """Both sides of the consensus, for one node."""
 
     def __init__(
-        self, ports: Ports, read_only_mode: ReadOnlyMode, view: ClusterView, peers: Peers, rings: CurrentRing
+        self, ports: Ports, read_only_mode: ReadOnlyMode, view: NodeView, peers: Peers, rings: CurrentRing
     ) -> None:
         self._ports = ports
         self._read_only_mode = read_only_mode

@@ -24,13 +24,13 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.node_ports import Ports
 from quorate.dynamo.ring.buckets import DEFAULTS, NOTHING_SET, BucketTable
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import Wait, pause, run
 from quorate.node.buckets.bucket_changes import BucketChanges
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.metadata import ClusterMetadata, of_value
 from quorate.node.membership.paxos.decisions import Change, RingDecisions
 from quorate.node.membership.paxos.protocol import RingValue
+from quorate.node.membership.view import NodeView
 from quorate.node.store import Admin
 
 log = logging.getLogger(__name__)
@@ -46,7 +46,7 @@ class RingForks:
     """What this node does about forks."""
 
     def __init__(
-        self, ports: Ports, view: ClusterView, rings: CurrentRing, decisions: RingDecisions, buckets: BucketChanges
+        self, ports: Ports, view: NodeView, rings: CurrentRing, decisions: RingDecisions, buckets: BucketChanges
     ) -> None:
         self._ports = ports
         self._view = view

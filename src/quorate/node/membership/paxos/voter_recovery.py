@@ -21,11 +21,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.node_ports import Ports
-from quorate.dynamo.ring.view import ClusterView
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.paxos.ledger import Memory
 from quorate.node.membership.paxos.protocol import RecoveryAnswer, RecoveryQuestion, majority
 from quorate.node.membership.paxos.recovery import NONCE_BYTES, RecoveryRound
+from quorate.node.membership.view import NodeView
 
 log = logging.getLogger(__name__)
 
@@ -40,7 +40,7 @@ WARN_AFTER_MS: Final = 1_000.0
 class VoterRecovery:
     """Both sides: the wiped node's questions, and everybody's answers."""
 
-    def __init__(self, ports: Ports, view: ClusterView, rings: CurrentRing) -> None:
+    def __init__(self, ports: Ports, view: NodeView, rings: CurrentRing) -> None:
         self._ports = ports
         self._view = view
         self._rings = rings

@@ -33,9 +33,9 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.schemes import Scheme, sources_awaited
 from quorate.dynamo.ring.transition import Stage
-from quorate.dynamo.ring.view import ClusterView
 from quorate.node.membership.current_ring import FILLED_KEY, CurrentRing
 from quorate.node.membership.joint import JointPlacement
+from quorate.node.membership.view import NodeView
 from quorate.node.storage import NodeStorage
 from quorate.storage.documents import load_whole, sealed
 
@@ -58,7 +58,7 @@ class PlanBootstrap:
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         rings: CurrentRing,
         storage: NodeStorage,

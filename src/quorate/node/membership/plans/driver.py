@@ -37,7 +37,6 @@ from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.transition import Stage
-from quorate.dynamo.ring.view import ClusterView
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.messages import StandingAsk, StandingReply
 from quorate.node.membership.metadata import ClusterMetadata
@@ -46,6 +45,7 @@ from quorate.node.membership.plans.advance import Waiting, may_advance, readers_
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
 from quorate.node.membership.plans.obstacles import blocked_by
 from quorate.node.membership.plans.succession import advanced, taken_back
+from quorate.node.membership.view import NodeView
 from quorate.node.transactions.emptied_note import EmptiedNote
 
 log = logging.getLogger(__name__)
@@ -75,7 +75,7 @@ class PlanDriver:
     def __init__(
         self,
         ports: Ports,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         rings: CurrentRing,
         decisions: RingDecisions,

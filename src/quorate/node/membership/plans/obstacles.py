@@ -16,7 +16,6 @@ from quorate.base.node_ports import Ports
 from quorate.base.plain_text import shell_word
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.transition import Stage
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import pause
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.joint import JointPlacements
@@ -24,6 +23,7 @@ from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.protocol import majority
 from quorate.node.membership.plans.advance import held_up_by
 from quorate.node.membership.plans.lost import removal
+from quorate.node.membership.view import NodeView
 from quorate.node.store import MembershipChange
 
 CONNECTING_MS: Final = 1_000.0
@@ -46,7 +46,7 @@ async def no_majority(ports: Ports, peers: Peers, rings: CurrentRing) -> Failure
 
 
 def blocked_by(
-    view: ClusterView, peers: Peers, rings: CurrentRing, leavers_away: Collection[int], newcomers_are_late: bool
+    view: NodeView, peers: Peers, rings: CurrentRing, leavers_away: Collection[int], newcomers_are_late: bool
 ) -> list[str]:
     """Who is missing for the plan under way, and the way out, in a sentence for each kind of members."""
     transition = view.ring.transition
@@ -85,7 +85,7 @@ def blocked_by(
     return found
 
 
-def obstructs(view: ClusterView, peers: Peers, begun: ClusterMetadata, change: MembershipChange) -> list[str]:
+def obstructs(view: NodeView, peers: Peers, begun: ClusterMetadata, change: MembershipChange) -> list[str]:
     """Why a plan that begins with `begun` could not end as things are, and what to do first.
 
     It is not worth beginning: it would have to be taken back, and a newcomer cannot join a second time.
@@ -108,7 +108,7 @@ def obstructs(view: ClusterView, peers: Peers, begun: ClusterMetadata, change: M
     ]
 
 
-def removal_of(view: ClusterView, lost: Collection[int], may_plan: bool = True) -> str:
+def removal_of(view: NodeView, lost: Collection[int], may_plan: bool = True) -> str:
     """See `removal`. If a plan is under way that can be taken back, this is what to do afterwards."""
     before = view.joint.reads_before
     members = view.read_ring.members if before else view.ring.members

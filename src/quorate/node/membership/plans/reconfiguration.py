@@ -27,7 +27,6 @@ from quorate.dynamo.repair.anti_entropy import ranges_text
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.schemes import Quorum, scheme_of
 from quorate.dynamo.ring.transition import Stage, StagedRing, side_of
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import run
 from quorate.node.buckets.bucket_changes import changing
 from quorate.node.membership.candidates import Candidates, as_member
@@ -53,6 +52,7 @@ from quorate.node.membership.plans.stages import move_member
 from quorate.node.membership.plans.succession import forced, plan_with_copies, started, taken_back
 from quorate.node.membership.reachable_members import Present, find_reachable
 from quorate.node.membership.regions import tokens_by_member
+from quorate.node.membership.view import NodeView
 from quorate.node.membership.workers import called
 from quorate.node.reports.messages import StatusRequest
 from quorate.node.store import Admin, MembershipChange, Remedy
@@ -73,7 +73,7 @@ class Reconfiguration:
     def __init__(
         self,
         ports: Ports,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         rings: CurrentRing,
         decisions: RingDecisions,

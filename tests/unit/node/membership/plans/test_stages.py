@@ -410,7 +410,7 @@ def test_lists_are_full_at_every_step_of_a_join_and_nobody_coordinates_unfilled(
             placed = placements.of(partition, 3)
             assert len(placed.replicas) == 3
             if stage is reading_old:
-                assert not placed.coordinates(4)
+                assert 4 not in placed.replicas
                 assert placed.stores(4) == placed.changing
                 assert placed.changing or 4 in placed.fallbacks
 
