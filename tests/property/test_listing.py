@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.node.listing import listing
+from quorate.node.listing import listing, scanner
 from quorate.node.store import KeysPage, KeysRequest
 from tests.property.record_states import DEAD, LIVE, STATES
 from tests.sampling import examples
@@ -42,7 +42,7 @@ def test_a_listing_ends_and_misses_no_key_that_all_replicas_show(
                 plant(cluster, number, key_of(index), record)
     found: list[bytes] = []
     cursor, pages = "", 0
-    with patch.object(replica, "LISTED_RECORDS_MAX", records_max), patch.object(listing, "LIST_PAGE_MS", page_ms):
+    with patch.object(scanner, "LISTED_RECORDS_MAX", records_max), patch.object(listing, "LIST_PAGE_MS", page_ms):
         while cursor or not pages:
             request = KeysRequest(b"b", b"", limit, cursor)
             page = cluster.call(lambda reply, request=request: cluster.nodes[node].keys(request, reply))  # type: ignore[misc]

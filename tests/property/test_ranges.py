@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from quorate.dynamo.quorum.requests import PutResult
-from quorate.node.listing import listing
+from quorate.node.listing import listing, scanner
 from quorate.node.store import KeysPage, KeysRequest
 from tests.property.record_states import DEAD, LIVE, STATES
 from tests.sampling import examples
@@ -87,7 +87,7 @@ def test_a_range_is_what_was_written(
     wanted = sorted(key for key in expected if key >= TAG + start and (not stop or key < TAG + stop))
     request = KeysRequest(b"b", TAG, limit, "", 0, start, stop, reverse, values)
     with (
-        patch.object(replica, "LISTED_RECORDS_MAX", records_max),
+        patch.object(scanner, "LISTED_RECORDS_MAX", records_max),
         patch.object(listing, "LISTED_READS_MAX", 2),
         patch.object(listing, "RANGE_BYTES_MAX", page_bytes),
     ):
@@ -116,7 +116,7 @@ def test_replicas_that_differ_hide_no_key(
             record = STATES[state]
             if record is not None:
                 plant(cluster, number, b"%b%02d" % (TAG, index), record)
-    with patch.object(replica, "LISTED_RECORDS_MAX", records_max):
+    with patch.object(scanner, "LISTED_RECORDS_MAX", records_max):
         found = read_range(cluster, 1, KeysRequest(b"b", TAG, limit, reverse=reverse, values=values))
     listed = [key for key, _ in found]
     assert listed == sorted(set(listed), reverse=reverse)

@@ -8,7 +8,6 @@ from typing import Any
 from quorate.base.limits import BYTES_PER_MS_MIN, REQUEST_TIMEOUT_DEFAULT_MS, REQUEST_TIMEOUT_MAX_MS
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.coordinator import Coordinator
 from quorate.dynamo.quorum.get_operation import GetOperation
@@ -16,11 +15,13 @@ from quorate.dynamo.quorum.jobs import partition_of
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.requests import GetRequest, PutReply
 from quorate.dynamo.repair.bootstrap import Bootstrap
-from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
+from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Context
 from quorate.node.crdt.changes import long_write_ms
 from quorate.node.crdt.key_queues import KeyQueues
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.view import NodeView
+from quorate.node.peers.peers import NodePeers
 from quorate.node.regions.replication import CrossRegionReplication
 from quorate.node.requests import PutRequest
 from quorate.node.restore.write_holds import WriteHolds
@@ -40,8 +41,8 @@ class NodeContext:
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
-        peers: Peers,
+        view: NodeView,
+        peers: NodePeers,
         load: Load,
         rings: CurrentRing,
         storage: NodeStorage,

@@ -18,7 +18,7 @@ from quorate.base.errors import StorageError
 from quorate.base.limits import MIB
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import Cause, ReadOnlyMode
-from quorate.dynamo.ring.view import ClusterView
+from quorate.node.membership.view import NodeView
 from quorate.node.membership.workers import split_worker_name
 from quorate.node.reports.compaction import Room
 
@@ -57,7 +57,7 @@ class DiskWatch:
     """Checks the disk periodically. It calls `on_failed` if the store's directory is gone or unreadable."""
 
     def __init__(
-        self, ports: Ports, view: ClusterView, read_only_mode: ReadOnlyMode, on_failed: Callable[[StorageError], None]
+        self, ports: Ports, view: NodeView, read_only_mode: ReadOnlyMode, on_failed: Callable[[StorageError], None]
     ) -> None:
         self._ports = ports
         self._view = view

@@ -24,7 +24,6 @@ from quorate.base.node_ports import Ports
 from quorate.base.read_only import Cause, ReadOnlyMode
 from quorate.dynamo.gossip.health import Health
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
-from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.handoff import Handoff
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import (
@@ -80,6 +79,7 @@ from quorate.node.peers.introductions import Introductions
 from quorate.node.peers.known_incarnations import Incarnations
 from quorate.node.peers.messages import Introduction, IntroductionReply, StoreState
 from quorate.node.peers.newcomers import Newcomers
+from quorate.node.peers.peers import NodePeers
 from quorate.node.peers.publishing import Publishing
 from quorate.node.peers.stopping import OrderlyStop
 from quorate.node.regions.messages import FarWrite
@@ -139,7 +139,7 @@ class Node:
         )
         self.view = view = rings.view
         self.disk_watch = DiskWatch(ports, view, read_only_mode, self.on_disk_failed)
-        self.peers = peers = Peers(ports, read_only_mode, view)
+        self.peers = peers = NodePeers(ports, read_only_mode, view)
         self.load = load = Load(ports, peers)
         self.storage = storage = NodeStorage(ports, read_only_mode, view, load.background, self.on_disk_failed)
         self.bootstrap = bootstrap = Bootstrap(ports, view, peers, storage)

@@ -19,14 +19,13 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get, Put
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.requests import GetReply, GetRequest, PutReply
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import needs_serialised
-from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
+from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.buckets.lone_writes import LoneWrites
 from quorate.node.consensus.deliveries import Deliveries
@@ -43,6 +42,8 @@ from quorate.node.leases.origin_nodes import OriginNodes
 from quorate.node.leases.quorum_lease import Grantor
 from quorate.node.leases.requeue import Requeuer
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.view import NodeView
+from quorate.node.peers.peers import NodePeers
 from quorate.node.plain.path import PlainPath
 from quorate.node.plain.replacing import PlainPut
 from quorate.node.requests import PutRequest
@@ -58,8 +59,8 @@ class Router(NodeContext):
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
-        peers: Peers,
+        view: NodeView,
+        peers: NodePeers,
         load: Load,
         rings: CurrentRing,
         storage: NodeStorage,

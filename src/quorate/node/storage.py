@@ -10,7 +10,7 @@ from quorate.base.errors import StorageError
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.hints.store import HintStore
-from quorate.dynamo.ring.view import BucketView, ClusterView
+from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.new_versions import NewVersions
 from quorate.dynamo.versions.record import Record
 from quorate.dynamo.versions.records import CommitCallback
@@ -21,6 +21,7 @@ from quorate.node.consensus.register_store import RegisterStore
 from quorate.node.crdt.arrivals import Arrivals
 from quorate.node.crdt.decoded_records import DecodedRecords
 from quorate.node.leases.completion_store import CompletionStore
+from quorate.node.membership.view import NodeView
 from quorate.node.pages.replica.store import PageStore
 from quorate.node.retries.deduplication import has_list
 from quorate.node.retries.deduplication_store import DeduplicationStore
@@ -39,10 +40,11 @@ class NodeStorage(Storage):
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
+        view: NodeView,
         background: BackgroundAdmission,
         on_failure: Callable[[StorageError], None],
     ) -> None:
+        self._node_view = view
         super().__init__(ports, read_only_mode, view, background, on_failure)
         engine = ports.engine
         self.records.recent, self.records.arrivals = self.recent, self.arrivals
@@ -56,7 +58,7 @@ class NodeStorage(Storage):
         self.withheld = Withheld(ports, view, self.registers.traced)
 
     def _open_versions(self, ports: Ports) -> NewVersions:
-        self.new_versions = NodeVersions(ports.number, self.epochs, self.hybrid_clock, ports.clock, self._view)
+        self.new_versions = NodeVersions(ports.number, self.epochs, self.hybrid_clock, ports.clock, self._node_view)
         return self.new_versions
 
     def _open_values(self, ports: Ports) -> Values:

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.limits import ENDED_MAX
+from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.messages import Conflict
 from quorate.dynamo.quorum.requests import PutResult
 from quorate.node.batches.messages import WriteBatch
@@ -190,8 +191,7 @@ def test_a_write_is_unknown_if_a_removal_hides_an_acknowledged_one(fields: int, 
         """As if it could not forward to the first replica."""
         coordinator, request = cluster.nodes[third].coordinator, PutRequest(b"b", b"{k}0", changes=(change,))
         bucket = coordinator.view.bucket(b"b")
-        partition, placement = coordinator.place(bucket, b"b", b"{k}0")
-        coordinator._coordinate_put(request, answers.append, bucket, placement, partition, 2, 1_000)
+        coordinator._merging.coordinate_put(Put(bucket, request, answers.append, 1_000))
 
     cluster.call(first, on_numbered_key(0, f"{adding('HSET', 'f', fields)}; HINCRBY @ n 8; wait 5"))
     cluster.held = {(second, first): [], (third, first): []}

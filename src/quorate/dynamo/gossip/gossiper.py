@@ -27,7 +27,6 @@ from quorate.dynamo.gossip.gossip import (
     next_generation,
 )
 from quorate.dynamo.ring.local_ring import LocalRing
-from quorate.dynamo.ring.view import ClusterView
 from quorate.storage.documents import load_whole, sealed
 
 log = logging.getLogger(__name__)

@@ -53,8 +53,7 @@ class RequestOutcomes:
         if self.weight or member in parts.peers.detector.suspects:
             now_ms = parts.ports.clock.monotonic_ms()
             waited_ms = now_ms - self.asked_ms(member)
-            parts.peers.detector.on_answer(member, waited_ms, self.weight or 1)
-            parts.peers.latencies.observe(member, self._read, waited_ms, parts.peers.dispatch.reply_age_ms, now_ms)
+            parts.peers.on_round_trip(member, self._read, waited_ms, self.weight or 1, now_ms)
 
     def report_timeouts(self, awaited: Sequence[int], now_ms: float) -> None:
         """Report those of `awaited` that were asked long enough ago for their distance, each of them once."""

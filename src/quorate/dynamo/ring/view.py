@@ -45,7 +45,9 @@ class Placement:
         "write_replicas",
     )
 
-    def __init__(self, self_number: int, read_replicas: Replicas, write_replicas: Replicas, fallbacks: Replicas) -> None:
+    def __init__(
+        self, self_number: int, read_replicas: Replicas, write_replicas: Replicas, fallbacks: Replicas
+    ) -> None:
         self.read_replicas = self.replicas = read_replicas
         """The replicas that answer reads and coordinate requests, in order of preference."""
         self.write_replicas = write_replicas

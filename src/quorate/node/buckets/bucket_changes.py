@@ -32,7 +32,6 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.store import HintStore
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import Wait, pause, run
 from quorate.node.buckets.bucket_epochs import UNUSED
 from quorate.node.buckets.bucket_survey import Survey, survey
@@ -52,6 +51,7 @@ from quorate.node.membership.plans.succession import (
     with_changes,
 )
 from quorate.node.membership.regions import nodes_of_largest, regions_of
+from quorate.node.membership.view import NodeView
 from quorate.node.store import Admin
 from quorate.node.transactions.partial_transactions import moves_any
 from quorate.node.transactions.trace_survey import TraceSurvey
@@ -78,7 +78,7 @@ class BucketChanges:
     def __init__(
         self,
         ports: Ports,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         rings: CurrentRing,
         decisions: RingDecisions,
@@ -291,7 +291,7 @@ class BucketChanges:
         return Wait(start)
 
 
-async def known_everywhere(ports: Ports, view: ClusterView, peers: Peers, version: int) -> None:
+async def known_everywhere(ports: Ports, view: NodeView, peers: Peers, version: int) -> None:
     """Wait until all members in reach go by ring `version`, so that a client finds its change at any of them; or for a
     moment, since it is decided in any case."""
     for _ in range(ASKED_MAX):

@@ -16,11 +16,11 @@ from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.store import HintStore
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.messages import Status
 from quorate.net.waits import pause, together
 from quorate.node.listing.messages import SCAN_PARTITIONS_MAX, Scan, ScannedPartition, ScanPosition
 from quorate.node.listing.scanner import Scanner
+from quorate.node.membership.view import NodeView
 from quorate.node.reports.messages import StatusRequest
 
 TIMEOUT_MS: Final = 1_000
@@ -35,7 +35,7 @@ class Survey(NamedTuple):
 
 
 async def survey(
-    ports: Ports, view: ClusterView, peers: Peers, scanner: Scanner, hints: HintStore, bucket: bytes
+    ports: Ports, view: NodeView, peers: Peers, scanner: Scanner, hints: HintStore, bucket: bytes
 ) -> Survey:
     """Ask all members about `bucket`; for `DEFAULTS`, about all buckets."""
     asked = [member for member in view.other_numbers if peers.usable(member)]

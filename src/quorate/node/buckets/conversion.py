@@ -34,7 +34,6 @@ from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause, run, together
@@ -43,6 +42,7 @@ from quorate.node.buckets.revived_elements import without_revived
 from quorate.node.consensus.registers import pending_in
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
+from quorate.node.membership.view import NodeView
 from quorate.node.pages.layout import may_be_paged
 from quorate.node.retries.deduplication import attempts_in_doubt
 from quorate.node.retries.late_attempts import LateAttempts
@@ -78,7 +78,7 @@ class Conversion:
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         load: Load,
         rings: CurrentRing,

@@ -21,7 +21,7 @@ from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.buckets import DEFAULTS, is_read_only, majority
-from quorate.dynamo.ring.view import BucketView, ClusterView
+from quorate.dynamo.ring.view import BucketView
 from quorate.net.waits import Wait, pause, run
 from quorate.node.buckets.bucket_epochs import BucketEpochs
 from quorate.node.buckets.late_write_rules import REPLY_DELAY_MS, could_acknowledge
@@ -31,6 +31,7 @@ from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.plans.obstacles import no_majority
 from quorate.node.membership.regions import shown_region
+from quorate.node.membership.view import NodeView
 from quorate.node.reports.messages import StatusRequest
 from quorate.node.restore.write_holds import WriteHolds
 from quorate.node.storage import NodeStorage
@@ -58,7 +59,7 @@ class BucketEpochChanges:
     def __init__(
         self,
         ports: Ports,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         rings: CurrentRing,
         decisions: RingDecisions,
@@ -217,7 +218,7 @@ class BucketEpochChanges:
             await pause(self._ports, ASK_INTERVAL_MS)
 
 
-def _write_quorums(view: ClusterView, buckets: Sequence[bytes]) -> Iterator[tuple[Sequence[int], int]]:
+def _write_quorums(view: NodeView, buckets: Sequence[bytes]) -> Iterator[tuple[Sequence[int], int]]:
     """Each group of members that can acknowledge a write to one of the buckets, and how many of them it takes.
 
     The bucket's `w` does not matter: a request may ask for less. One member alone rescues its writes, if it has another

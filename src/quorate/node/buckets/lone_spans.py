@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from quorate.base.node_ports import Ports
-from quorate.dynamo.ring.view import ClusterView
 from quorate.node.buckets.late_write_rules import SPAN_MS, Span, joined, thinned
+from quorate.node.membership.view import NodeView
 from quorate.storage.documents import load_whole, sealed
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ NEW_ACTORS_MAX: Final = 8
 class LoneSpans:
     """Of one store."""
 
-    def __init__(self, ports: Ports, view: ClusterView, storage: NodeStorage) -> None:
+    def __init__(self, ports: Ports, view: NodeView, storage: NodeStorage) -> None:
         self._clock = ports.clock
         self._view = view
         self._storage = storage

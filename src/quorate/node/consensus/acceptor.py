@@ -11,7 +11,6 @@ from quorate.base.errors import DamagedRecord, Overloaded, PeerError, StorageErr
 from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import member_of
 from quorate.net.dispatch import Handler
 from quorate.net.messages import Status
@@ -20,6 +19,7 @@ from quorate.node.consensus.register_store import Held, marker_after
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.consensus.registers import ROUND_MAX, pending_of, register_of_peer
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.view import NodeView
 from quorate.node.pages.layout import may_be_paged
 from quorate.node.storage import NodeStorage
 
@@ -33,7 +33,7 @@ class Acceptor:
     """Answers the `RegisterAsk` and `RegisterAccept` messages of proposers."""
 
     def __init__(
-        self, ports: Ports, read_only_mode: ReadOnlyMode, view: ClusterView, rings: CurrentRing, storage: NodeStorage
+        self, ports: Ports, read_only_mode: ReadOnlyMode, view: NodeView, rings: CurrentRing, storage: NodeStorage
     ) -> None:
         self._read_only_mode = read_only_mode
         self._view = view

@@ -15,7 +15,6 @@ from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.limits import KIB, MIB
 from quorate.base.ports import Engine
 from quorate.dynamo.quorum.get_tally import ABSENT_DIGEST
-from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import remembers
 from quorate.dynamo.versions.record import Record, VersionVector
 from quorate.dynamo.versions.records import CommitCallback, RecordStore
@@ -30,6 +29,7 @@ from quorate.node.consensus.registers import (
     register_of_peer,
     trace_in,
 )
+from quorate.node.membership.view import NodeView
 from quorate.node.transactions.intent_types import Pending
 from quorate.node.transactions.intents import has_commit_record
 from quorate.node.transactions.traced_buckets import TracedBuckets
@@ -61,7 +61,7 @@ class RegisterStore:
     """Reads and writes this node's registers, and tracks their promises, pending syncs and open transactions."""
 
     def __init__(
-        self, engine: Engine, commits: CommitQueue, records: RecordStore, view: ClusterView, syncs_transactions: bool
+        self, engine: Engine, commits: CommitQueue, records: RecordStore, view: NodeView, syncs_transactions: bool
     ) -> None:
         self.syncs_transactions = syncs_transactions
         """The node's setting `sync_transactions`."""

@@ -13,12 +13,12 @@ from quorate.base.errors import Overloaded, StorageError
 from quorate.base.keyspace import split_storage_key
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.base.node_ports import Ports
-from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.consensus.promises import Promises
 from quorate.node.consensus.register_types import Ballot
 from quorate.node.context import NodeContext
 from quorate.node.crdt.changes import IF_ABSENT, IF_UNCHANGED
+from quorate.node.membership.view import NodeView
 from quorate.node.requests import PutRequest
 
 INTERVAL_MS: Final = 2.0 * REQUEST_TIMEOUT_DEFAULT_MS
@@ -68,7 +68,7 @@ class Settling:
         return PutRequest(bucket, name, delete=True, condition=IF_ABSENT, repeated=True)
 
 
-def _is_here(view: ClusterView, key: bytes) -> bool:
+def _is_here(view: NodeView, key: bytes) -> bool:
     """True if `key` is still a register, and this node is still one of its replicas."""
     bucket = view.bucket_of(key)
     return bucket.serialised and bucket.placement_of(key).coordinates and not view.discards(key)

@@ -29,13 +29,13 @@ from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.bootstrap import Bootstrap
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.dispatch import Handler
 from quorate.node.consensus.messages import Renewal
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.metadata import ClusterMetadata
 from quorate.node.membership.paxos.decisions import RingDecisions
 from quorate.node.membership.paxos.ledger import Memory
+from quorate.node.membership.view import NodeView
 from quorate.node.storage import NodeStorage
 from quorate.storage.documents import opened, sealed
 
@@ -54,7 +54,7 @@ class RegisterVotes:
     def __init__(
         self,
         ports: Ports,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         rings: CurrentRing,
         storage: NodeStorage,

@@ -26,7 +26,6 @@ from quorate.base.keyspace import bucket_name, is_storage_key, prefix_end, split
 from quorate.base.limits import MIB
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, Witness, WriteOperation
-from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import Record, decode_record
 from quorate.node.consensus.registers import pending_in
 from quorate.node.indexes.builds import BUILD_BYTES, STATES, Build, new_number, state_key
@@ -34,6 +33,7 @@ from quorate.node.indexes.declarations import Index
 from quorate.node.indexes.feed_list import Feed
 from quorate.node.indexes.queries import TERM_BYTES_MAX, Entry, IndexRange
 from quorate.node.indexes.terms import possible_terms
+from quorate.node.membership.view import NodeView
 from quorate.node.storage import NodeStorage
 from quorate.storage.documents import opened, sealed
 from quorate.storage.envelope import unpack
@@ -52,7 +52,7 @@ class IndexEntries:
     all methods may raise `StorageError`."""
 
     def __init__(
-        self, ports: Ports, view: ClusterView, storage: NodeStorage, on_disk_failed: Callable[[StorageError], None]
+        self, ports: Ports, view: NodeView, storage: NodeStorage, on_disk_failed: Callable[[StorageError], None]
     ) -> None:
         self._on_disk_failed = on_disk_failed
         self._ports = ports

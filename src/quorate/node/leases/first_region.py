@@ -38,7 +38,6 @@ from quorate.node.leases.quorum_lease import (
     turn_sides,
 )
 from quorate.node.leases.takes import CompletionRecord
-from quorate.node.membership.joint import JointPlacement
 from quorate.node.membership.regions import shown_region
 from quorate.node.regions.messages import FarWrite
 from quorate.node.requests import PutRequest
@@ -144,7 +143,7 @@ class FirstRegionSession:
         if not self._placement().stores:
             return None
         members = tuple(dict.fromkeys((own, *side)))
-        placement = Placement(JointPlacement(members, (members,), members, ()), own, {})
+        placement = Placement(own, members, members, ())
         r = majority(len(side)) + (own not in side)
         get = node.new_get(node.view.bucket_of(self._key), placement, self._key, r, self._left_ms())
         get.is_far = own not in side

@@ -40,11 +40,9 @@ from functools import cached_property
 
 import msgspec
 
-from quorate.base.limits import REGIONS_MAX, REPLICAS_MAX
 from quorate.dynamo.ring.preference import PreferenceLists, first_equal
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.schemes import (
-    _SHIFT,
     TOGETHER,
     Scheme,
     changes_nothing,
@@ -59,7 +57,6 @@ Change = tuple[tuple[int, ...], tuple[int, ...]]
 """The replicas before and after, each ascending: all that the rules of `advance.py` need to know of a partition."""
 
 Lists = PreferenceLists | ListsTogether
-
 
 
 class JointPlacement(msgspec.Struct, frozen=True, gc=False):

@@ -23,8 +23,8 @@ from typing import Final
 
 import msgspec
 
-from quorate.net.handshake import MACS_MAX
 from quorate.base.ranges import Reason, Text
+from quorate.net.handshake import MACS_MAX
 
 ACCEPTED_MAX: Final = MACS_MAX
 """Pairs that a cluster accepts at a time."""

@@ -97,7 +97,7 @@ class NodePeers(Peers):
         self._apart_since_ms = self._apart_since_ms or clock.wall_ms()
 
     def _note_loss(self, members: list[int]) -> None:
-        """Record the loss of `members`. Each loss gets a later time than the last, even if the clock has stepped back."""
+        """Record the loss of `members`. Each loss gets a later time than the last, even if the clock steps back."""
         self.lost_contact_ms = max(self._ports.clock.wall_ms(), self.lost_contact_ms + 1, self._apart_since_ms + 1)
         period, absent = (self.lost_contact_ms, self.lost_contact_ms), self._suspected.union(self.disconnected)
         for member in members:

@@ -28,9 +28,10 @@ from quorate.dynamo.gossip.gather import Answers
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.messages import FLAG_MAJORITY, Conflict, Write, WriteReply
 from quorate.dynamo.ring.buckets import majority
-from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
+from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.net.messages import Status
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.view import NodeView
 from quorate.node.pages.layout import may_be_paged
 from quorate.node.pages.messages import PagesPush
 from quorate.node.regions.messages import FarWrite
@@ -108,7 +109,7 @@ class CrossRegionReplication:
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         rings: CurrentRing,
         storage: NodeStorage,

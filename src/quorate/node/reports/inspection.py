@@ -13,11 +13,9 @@ from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.gather import Answers, GatherOperation, ask
-from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.repair.bootstrap import Bootstrap
-from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Record, decode_record
 from quorate.net.messages import PeerMessage, Status
@@ -28,7 +26,9 @@ from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.plans.obstacles import removal_of
 from quorate.node.membership.plans.risks import Risk, risks
 from quorate.node.membership.regions import tokens_by_member
+from quorate.node.membership.view import NodeView
 from quorate.node.pages.layout import are_paged, paged_in
+from quorate.node.peers.peers import NodePeers
 from quorate.node.reports.messages import StatusReply, StatusRequest
 from quorate.node.reports.region_lag import RegionLag, regions_document
 from quorate.node.storage import NodeStorage
@@ -58,8 +58,8 @@ class Inspection:
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
-        peers: Peers,
+        view: NodeView,
+        peers: NodePeers,
         load: Load,
         rings: CurrentRing,
         storage: NodeStorage,

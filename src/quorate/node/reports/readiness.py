@@ -20,8 +20,8 @@ from quorate.dynamo.gossip.gossip import MemberFacts
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.dynamo.ring.view import ClusterView
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.view import NodeView
 
 PATIENCE_MS: Final = 5_000.0
 """A member that has not connected for so long after a start is down, and delivers nothing."""
@@ -34,7 +34,7 @@ class Readiness:
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         rings: CurrentRing,
         bootstrap: Bootstrap,

@@ -14,8 +14,8 @@ from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.hints.store import HintStore
-from quorate.dynamo.ring.view import ClusterView
 from quorate.node.membership.regions import members_by_region
+from quorate.node.membership.view import NodeView
 from quorate.node.regions.replication import CrossRegionReplication
 
 Document = dict[str, Any]
@@ -25,7 +25,7 @@ class RegionLag:
     """Of one node."""
 
     def __init__(
-        self, ports: Ports, view: ClusterView, peers: Peers, cross_region: CrossRegionReplication, hints: HintStore
+        self, ports: Ports, view: NodeView, peers: Peers, cross_region: CrossRegionReplication, hints: HintStore
     ) -> None:
         self._clock = ports.clock
         self._view = view

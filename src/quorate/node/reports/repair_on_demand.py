@@ -18,8 +18,8 @@ from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.anti_entropy import AntiEntropy
 from quorate.dynamo.repair.exchange import ExchangeFigures, PartitionFigures
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.waits import pause, run
+from quorate.node.membership.view import NodeView
 from quorate.node.storage import NodeStorage
 
 log = logging.getLogger(__name__)
@@ -41,7 +41,7 @@ class Repair:
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         storage: NodeStorage,
         anti_entropy: AntiEntropy,

@@ -25,10 +25,10 @@ from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.repair.blocks import Block, BlockMerge
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.repair.messages import BlockReply, WriteBlock
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, run, together
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.view import NodeView
 from quorate.node.storage import NodeStorage
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -49,7 +49,7 @@ class BlockWrites:
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         load: Load,
         rings: CurrentRing,

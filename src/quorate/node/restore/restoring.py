@@ -43,7 +43,7 @@ from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import is_read_only
-from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
+from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.actor import BIRTH_RANDOM_BITS, first_epoch
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import Status
@@ -56,6 +56,7 @@ from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.registers import decode_register, encode_register, trace_in
 from quorate.node.context import NodeContext
 from quorate.node.expiry.key_epochs import lives
+from quorate.node.membership.view import NodeView
 from quorate.node.pages.layout import is_paged, paged_bytes
 from quorate.node.pages.page_set import is_page
 from quorate.node.restore.block_writes import BlockWrites
@@ -87,7 +88,7 @@ class Restoring:
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         load: Load,
         storage: NodeStorage,
@@ -416,7 +417,7 @@ class _Restored:
 
     __slots__ = ("body", "bucket", "is_missed", "is_new", "is_paged", "key", "name", "placement", "record", "reviving")
 
-    def __init__(self, view: ClusterView, restored: RestoredRecord, now_ms: int) -> None:
+    def __init__(self, view: NodeView, restored: RestoredRecord, now_ms: int) -> None:
         """Raises `msgspec.DecodeError` if it is no record."""
         name, key, body = restored
         record = decode_record(body)

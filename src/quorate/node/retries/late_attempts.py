@@ -17,13 +17,13 @@ from quorate.base.limits import ENDINGS_ANSWERS_MAX, ENDINGS_ASKED_MAX, ENDINGS_
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Dot, Record, VersionVector, encode_record
 from quorate.net.messages import Status
 from quorate.net.waits import admission, pause, run, survive
+from quorate.node.membership.view import NodeView
+from quorate.node.peers.peers import NodePeers
 from quorate.node.regions.messages import BacklogAsk
 from quorate.node.retries.deduplication import attempts_in_doubt, covered
 from quorate.node.retries.deduplication_store import ENDINGS
@@ -63,8 +63,8 @@ class LateAttempts:
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
-        peers: Peers,
+        view: NodeView,
+        peers: NodePeers,
         load: Load,
         storage: NodeStorage,
     ) -> None:

@@ -46,12 +46,13 @@ from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.gather import Answers
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.ring.view import BucketView, ClusterView
+from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.fair_share import FairShare
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait, admission, pause, run, survive
 from quorate.node.consensus.registers import pending_in
+from quorate.node.membership.view import NodeView
 from quorate.node.storage import NodeStorage
 from quorate.node.tombstones.messages import Collect, CollectAsk, CollectReply
 from quorate.node.tombstones.rules import collectable, collected
@@ -98,7 +99,7 @@ class TombstoneCollector:
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         load: Load,
         storage: NodeStorage,

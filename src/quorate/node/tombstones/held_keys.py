@@ -15,9 +15,9 @@ from quorate.base.limits import HOLDS_ENTRIES_MAX, IN_FLIGHT_REQUESTS_MAX
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.repair.bootstrap import Bootstrap
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.messages import Status
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.view import NodeView
 from quorate.node.storage import NodeStorage
 from quorate.node.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.node.tombstones.stamps import NONE, Stamps
@@ -30,7 +30,7 @@ class HeldKeys:
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
+        view: NodeView,
         rings: CurrentRing,
         storage: NodeStorage,
         bootstrap: Bootstrap,

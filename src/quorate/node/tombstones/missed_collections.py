@@ -53,7 +53,6 @@ from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, ReadReply, Write, WriteReply
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
-from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import admission, pause, run, survive
@@ -61,6 +60,7 @@ from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.consensus.registers import decode_register
 from quorate.node.crdt.messages import PartialWrite
 from quorate.node.membership.current_ring import HESITATION_MS
+from quorate.node.membership.view import NodeView
 from quorate.node.peers.introductions import Introductions
 from quorate.node.peers.messages import StoreState
 from quorate.node.storage import NodeStorage
@@ -90,7 +90,7 @@ class MissedCollections:
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         load: Load,
         storage: NodeStorage,

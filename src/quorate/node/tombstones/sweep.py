@@ -53,12 +53,13 @@ from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
+from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import admission, pause, run, survive
 from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.registers import decode_register, pending_in
+from quorate.node.membership.view import NodeView
 from quorate.node.storage import NodeStorage
 from quorate.node.tombstones.collector import TombstoneCollector
 from quorate.node.tombstones.messages import HoldsAsk
@@ -81,7 +82,7 @@ class Sweep:
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         load: Load,
         storage: NodeStorage,

@@ -23,8 +23,8 @@ from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.dynamo.ring.view import ClusterView
 from quorate.node.membership.current_ring import CurrentRing
+from quorate.node.membership.view import NodeView
 from quorate.node.storage import NodeStorage
 from quorate.node.transactions.emptied_note import NOT_KNOWN
 from quorate.node.transactions.partial_transactions import LostDisks, may_have_lost_writes
@@ -43,7 +43,7 @@ class EmptiedCheck:
     def __init__(
         self,
         ports: Ports,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         rings: CurrentRing,
         storage: NodeStorage,

@@ -11,7 +11,7 @@ from quorate.base.keyspace import bucket_epoch_of, bucket_name, split_storage_ke
 from quorate.base.ports import Engine, Space
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.ring.transition import Stage
-from quorate.dynamo.ring.view import ClusterView
+from quorate.node.membership.view import NodeView
 from quorate.node.transactions.partial_transactions import moves_any
 from quorate.storage.documents import opened, sealed
 
@@ -22,7 +22,7 @@ NOT_KNOWN: Final = COUNT_MAX
 class EmptiedNote:
     """Records that this node has lost its disk, and on which registers it therefore abstains."""
 
-    def __init__(self, engine: Engine, view: ClusterView) -> None:
+    def __init__(self, engine: Engine, view: NodeView) -> None:
         """Load the note, if there is one. Raises `StorageError`."""
         self._engine = engine
         self._view = view

@@ -14,7 +14,7 @@ from quorate.dynamo.gossip.gossip import MemberFacts
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.dynamo.ring.view import ClusterView
+from quorate.node.membership.view import NodeView
 from quorate.node.storage import NodeStorage
 from quorate.node.store import Remedy
 from quorate.node.transactions.messages import TracesAsk, TracesReply
@@ -35,7 +35,7 @@ class TraceSurvey:
     def __init__(
         self,
         ports: Ports,
-        view: ClusterView,
+        view: NodeView,
         peers: Peers,
         storage: NodeStorage,
         bootstrap: Bootstrap,

@@ -12,7 +12,7 @@ import msgspec
 
 from quorate.base.keyspace import bucket_epoch_of
 from quorate.base.ports import Engine, Space
-from quorate.dynamo.ring.view import ClusterView
+from quorate.node.membership.view import NodeView
 from quorate.node.transactions.traces import TRACED_BUCKETS_MAX, Traces
 from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.documents import opened, sealed
@@ -23,7 +23,7 @@ TRACES_KEY: Final = b"traced buckets"
 class TracedBuckets:
     """Stores the set of buckets in which this node has written a trace of a transaction."""
 
-    def __init__(self, engine: Engine, commits: CommitQueue, view: ClusterView) -> None:
+    def __init__(self, engine: Engine, commits: CommitQueue, view: NodeView) -> None:
         """Load the stored notes. Raises `StorageError`."""
         self._commits = commits
         self._view = view

@@ -10,8 +10,8 @@ from __future__ import annotations
 from quorate.base.keyspace import bucket_name, split_storage_key
 from quorate.base.node_ports import Ports
 from quorate.dynamo.ring.transition import Stage
-from quorate.dynamo.ring.view import ClusterView
 from quorate.node.membership.plans.stages import LONG_AGO_MS
+from quorate.node.membership.view import NodeView
 from quorate.node.transactions.partial_transactions import BUCKETS_NAMED_MAX
 from quorate.node.transactions.traced_buckets import TracedBuckets
 
@@ -19,7 +19,7 @@ from quorate.node.transactions.traced_buckets import TracedBuckets
 class Withheld:
     """Decides which records this node withholds because the operator has given it up."""
 
-    def __init__(self, ports: Ports, view: ClusterView, traced: TracedBuckets) -> None:
+    def __init__(self, ports: Ports, view: NodeView, traced: TracedBuckets) -> None:
         self._ports = ports
         self._view = view
         self._traced = traced

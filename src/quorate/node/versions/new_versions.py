@@ -15,7 +15,6 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import key_hash
 from quorate.base.ports import Clock
 from quorate.dynamo.quorum.requests import PutResult
-from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import member_of, remembers, unobstructed, vouches
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT, winner
 from quorate.dynamo.versions.epochs import Epochs
@@ -57,6 +56,7 @@ from quorate.node.expiry.unread import (
     without_strings,
 )
 from quorate.node.leases.conditional_writes import can_follow
+from quorate.node.membership.view import NodeView
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.partial_records import RecordWrite
 from quorate.node.requests import PutRequest
@@ -188,7 +188,7 @@ class NodeVersions(NewVersions):
     """Makes the versions that a full node coordinates: puts, their retries and second rounds, and element writes."""
 
     def __init__(
-        self, member: int, epochs: Epochs, hybrid_clock: HybridLogicalClock, clock: Clock, view: ClusterView
+        self, member: int, epochs: Epochs, hybrid_clock: HybridLogicalClock, clock: Clock, view: NodeView
     ) -> None:
         super().__init__(member, epochs, hybrid_clock, clock)
         self._view = view

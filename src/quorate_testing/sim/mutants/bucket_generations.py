@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.quorum.requests import GetRequest
-from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.actor import make_actor, member_of
 from quorate.node.buckets import epoch_changes, late_writes
 from quorate.node.buckets.bucket_epochs import BucketEpochs
@@ -17,6 +16,7 @@ from quorate.node.buckets.late_write_rules import Span
 from quorate.node.buckets.live_buckets import LiveBuckets
 from quorate.node.buckets.lone_spans import LoneSpans
 from quorate.node.buckets.vacant_buckets import VacantBuckets
+from quorate.node.membership.view import NodeView
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.options import SimOptions
@@ -40,7 +40,7 @@ def reads_stay_in_a_retired_bucket_epoch(patches: Patches) -> None:
     "A write that learns of a newer ring is acknowledged in its retired bucket generation.", ("model",), PAUSED, WHY
 )
 def writes_end_in_a_retired_bucket_epoch(patches: Patches) -> None:
-    patches.replace(ClusterView, "is_retired", lambda self, key: False)
+    patches.replace(NodeView, "is_retired", lambda self, key: False)
     patches.replace(LiveBuckets, "ends", lambda self, key, waiting: False)
 
 

@@ -8,10 +8,11 @@ from msgspec.structs import replace
 
 from quorate.dynamo.hints.handoff import Handoff
 from quorate.dynamo.quorum.messages import FLAG_LAST_WRITE_WINS
-from quorate.dynamo.ring.view import BucketView, ClusterView
+from quorate.dynamo.ring.view import BucketView
 from quorate.node.buckets import bucket_changes
 from quorate.node.membership.paxos import decisions
 from quorate.node.membership.plans import advance, succession
+from quorate.node.membership.view import NodeView
 from quorate_testing.sim.faults import MEMBERSHIP, PROPERTIES
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -83,7 +84,7 @@ def nodes_never_keep_siblings_again(patches: Patches) -> None:
                 view.last_write_wins = True
                 view.flags |= FLAG_LAST_WRITE_WINS
 
-    genuine = patches.replace(ClusterView, "take_over", take_over)
+    genuine = patches.replace(NodeView, "take_over", take_over)
 
 
 @mutant(

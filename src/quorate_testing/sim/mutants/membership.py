@@ -10,6 +10,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.quorum.replica import Replica
 from quorate.dynamo.repair.exchange_responder import ExchangeResponder
 from quorate.dynamo.ring.transition import Stage
+from quorate.node.listing.scanner import Scanner
 from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.plans import advance, driver
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
@@ -89,16 +90,17 @@ def ignore_ring_versions(patches: Patches) -> None:
     """Every handler takes a request of an older ring for one of its own."""
 
     def as_of_now(target: Any, name: str, keeper: Any) -> None:
-        def handle(self: Any, member: int, message: Any, age_ms: float) -> Any:
+        def handle(self: Any, member: int, message: Any, age_ms: float, *rest: Any) -> Any:
             view = keeper(self)
             if message.ring_version < view.version:
                 message = replace(message, ring_version=view.version)
-            return genuine(self, member, message, age_ms)
+            return genuine(self, member, message, age_ms, *rest)
 
         genuine = patches.replace(target, name, handle)
 
-    for name in ("on_write", "on_hinted_write", "on_hinted_read", "on_read", "on_scan"):
+    for name in ("on_write", "on_hinted_write", "on_hinted_read", "on_read"):
         as_of_now(Replica, name, lambda self: self._view)
+    as_of_now(Scanner, "on_scan", lambda self: self._view)
     as_of_now(Node, "_on_forward", lambda self: self.view)
     for name in ("_answer", "_obey"):
         as_of_now(TombstoneCollector, name, lambda self: self._view)

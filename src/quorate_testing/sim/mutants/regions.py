@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from quorate.dynamo.hints.handoff import Handoff
 from quorate.dynamo.ring.view import Placement
+from quorate.node.membership import view as node_view
 from quorate.node.regions import replication
 from quorate.node.regions.replication import CrossRegionReplication
 from quorate.node.tombstones.collector import TombstoneCollector
@@ -69,11 +70,12 @@ def one_region_confirms_a_collection(patches: Patches) -> None:
     "a coordinator must die before another region has its writes",
 )
 def regions_are_not_compared(patches: Patches) -> None:
-    def init(self: Any, *arguments: Any) -> None:
-        genuine(self, *arguments)
-        self.partners = self.neighbours
+    def place(*arguments: Any) -> Placement:
+        placement: Placement = genuine(*arguments)
+        placement.partners = placement.neighbours
+        return placement
 
-    genuine = patches.replace(Placement, "__init__", init)
+    genuine = patches.replace(node_view, "place", place)
 
 
 @mutant("What another region does not acknowledge is forgotten, and nothing is compared.", ("C", "D"), _CUT, _WHY)

@@ -54,8 +54,8 @@ def a_repaired_copy_counts_as_a_vote(patches: Patches) -> None:
 
 @mutant("One replica answers a read of a register.", CHECKS, CUT, WHY)
 def one_replica_answers_a_read(patches: Patches) -> None:
-    def made(self: Any, coordinator: Any, bucket: Any, placement: Any, key: bytes, r: int, *rest: Any) -> None:
-        genuine(self, coordinator, bucket, placement, key, 1 if bucket.serialised else r, *rest)
+    def made(self: Any, parts: Any, restart: Any, bucket: Any, placement: Any, key: bytes, r: int, *rest: Any) -> None:
+        genuine(self, parts, restart, bucket, placement, key, 1 if bucket.serialised else r, *rest)
 
     genuine = patches.replace(GetOperation, "__init__", made)
 

@@ -104,7 +104,7 @@ def test_a_fallback_that_coordinates_keeps_the_first_unreachable_home_itself() -
     for home in write_replicas:
         cluster.kill(home)
     plan = planned(cluster, fallbacks[0])
-    assert plan.replicas_without_fallback == [write_replicas[0], write_replicas[2]]
+    assert (plan.own_replica, plan.replicas_without_fallback) == (write_replicas[0], [write_replicas[2]])
     assert plan.hinted == {fallbacks[1]: write_replicas[1]}
     assert plan.copies == (2,)
 
@@ -113,7 +113,7 @@ def test_a_fallback_whose_messages_to_connected_homes_did_not_leave_still_has_a_
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     plan = planned(cluster, fallbacks[0])
-    assert plan.replicas_without_fallback == [write_replicas[0]]
+    assert (plan.own_replica, plan.replicas_without_fallback) == (write_replicas[0], [])
     assert sorted(plan.direct) == sorted(write_replicas)
 
 

@@ -14,6 +14,7 @@ from quorate.dynamo.quorum.requests import GetResult, PutResult
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import check, decode_record
 from quorate.net.messages import Status
+from quorate.node.plain.replacing import PlainPut
 from quorate.node.requests import PutRequest
 from tests.planted_bugs import caught
 from tests.unit.small_cluster import SmallCluster
@@ -121,9 +122,8 @@ def test_an_actor_is_not_gone_on_with_from_a_hint_that_has_forgotten_some_of_its
     cluster.nodes[write_replicas[0]].read_only_mode.enter(Cause.DISK_FAILED, "a test")
     second = cluster.nodes[coordinator].coordinator
     bucket = node.view.bucket(b"b")
-    partition, placement = second.place(bucket, b"b", KEY)
     answers: list[object] = []
-    second._coordinate_put(PutRequest(b"b", KEY, b"2"), answers.append, bucket, placement, partition, 1, 1_000)
+    second.coordinator.coordinate_put(PlainPut(bucket, PutRequest(b"b", KEY, b"2", w=1), answers.append, 1_000, False))
     cluster.world.run(1_500)
     assert isinstance(answers[0], PutResult)
     new = {actor for actor in answers[0].context.clock if member_of(actor) == coordinator}

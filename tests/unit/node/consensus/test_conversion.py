@@ -17,6 +17,7 @@ from quorate.node.consensus.registers import decode_register, joined
 from quorate.node.crdt.changes import ADD, IF_ABSENT, Change
 from quorate.node.crdt.elements import COUNTER
 from quorate.node.listing.messages import ScanReply
+from quorate.node.plain.replacing import begin_second_round
 from quorate.node.requests import PutRequest
 from quorate.node.store import Admin
 from tests.unit.conversion_cluster import ConversionCluster, beside_a_plan
@@ -122,7 +123,9 @@ def test_a_second_round_that_comes_too_late_writes_nothing() -> None:
     coordinator, body = cluster.nodes[first].coordinator, cluster.bodies(b"k")[first - 1]
     assert body is not None
     result = cluster.call(
-        lambda reply: coordinator.begin_second_round(stored_key(cluster, b"k"), body, seen, 2, 1_000, False, reply)
+        lambda reply: begin_second_round(
+            coordinator, stored_key(cluster, b"k"), (body, seen, None), 2, 1_000, False, reply
+        )
     )
     assert value(cluster, first) == [b"1"]
     assert result.kind == "unknown"

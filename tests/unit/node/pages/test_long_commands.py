@@ -20,6 +20,7 @@ from quorate.node.crdt.changes import ASSIGN, Change, adopts
 from quorate.node.crdt.elements import HASH
 from quorate.node.crdt.sums import observed_resets_in
 from quorate.node.pages.messages import PagesOffer
+from quorate.node.plain.replacing import begin_second_round
 from quorate.node.requests import PutRequest
 from tests.unit.long_commands import Longest, coordinated, while_running
 from tests.unit.paged_cluster import both_kinds, client, cluster_of, fields, held_fields
@@ -264,7 +265,7 @@ def test_a_second_round_finds_the_members_that_stay_in_steps(pages_per_turn: Lon
     redis.call("HSET", "b:k", "later", "v")
     cluster.world.run(50)
     counts = pages_per_turn(cluster)
-    done = cluster.call(lambda reply: coordinator.begin_second_round(key, sent, told, 2, 2_000, False, reply))
+    done = cluster.call(lambda reply: begin_second_round(coordinator, key, (sent, told, None), 2, 2_000, False, reply))
     assert isinstance(done, PutResult) and max(counts) < 150  # The tree has 400 pages.
     assert redis.call("HKEYS", "b:k") == [b"later"]
 

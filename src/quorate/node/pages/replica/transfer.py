@@ -30,10 +30,10 @@ from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.answers import answer
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.messages import WriteReply
-from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record_types import Record
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import pause, run
+from quorate.node.membership.view import NodeView
 from quorate.node.pages.members import TOO_MUCH
 from quorate.node.pages.messages import PagesAsk, PagesOffer, PagesReply
 from quorate.node.pages.missing import LongMerge, PagesMissing
@@ -57,7 +57,7 @@ class PageTransfer:
     """Of one node."""
 
     def __init__(
-        self, ports: Ports, read_only_mode: ReadOnlyMode, view: ClusterView, peers: Peers, store: PageStore
+        self, ports: Ports, read_only_mode: ReadOnlyMode, view: NodeView, peers: Peers, store: PageStore
     ) -> None:
         self._ports = ports
         self._read_only_mode = read_only_mode

@@ -32,9 +32,10 @@ from quorate.base.limits import (
 )
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.ring.view import BucketView, ClusterView
+from quorate.dynamo.ring.view import BucketView
 from quorate.net.waits import Wait, pause, run
+from quorate.node.membership.view import NodeView
+from quorate.node.peers.peers import NodePeers
 from quorate.node.regions.replication import CrossRegionReplication
 from quorate.node.reports.region_lag import RegionLag
 from quorate.node.reports.staleness.figures import configurations, links_of, resolution
@@ -66,8 +67,8 @@ class Staleness:
         self,
         ports: Ports,
         read_only_mode: ReadOnlyMode,
-        view: ClusterView,
-        peers: Peers,
+        view: NodeView,
+        peers: NodePeers,
         storage: NodeStorage,
         cross_region: CrossRegionReplication,
     ) -> None:
