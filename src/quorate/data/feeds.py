@@ -12,8 +12,8 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, LISTED_READS_MAX, RANGE_BYTES_MAX
-from quorate.data import paged_reads
 from quorate.data.fan_out import for_each
+from quorate.data.indexes import value_to_send
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
 from quorate.dynamo.quorum.requests import GetResult
@@ -99,7 +99,7 @@ async def _read(session: Session, bucket: bytes, keys: list[tuple[bytes, bool]],
     while batch := keys[len(found) : len(found) + count]:
         results = await for_each(session, batch, lambda entry: session.get((bucket, entry[0])))
         for (key, expired), result in zip(batch, results, strict=True):
-            shown = await _whole(session, bucket, key, result) if values else result
+            shown = await value_to_send(session, (bucket, key), result) if values else result
             found.append(KeyChange(key, "set" if result.found else "expired" if expired else "del", shown))
             size = size_of(shown) + len(key)
             size_bytes, largest_bytes = size_bytes + size, max(largest_bytes, size)
@@ -107,11 +107,3 @@ async def _read(session: Session, bucket: bytes, keys: list[tuple[bytes, bool]],
                 return found
         count = min(LISTED_READS_MAX, max(1, RANGE_BYTES_MAX // largest_bytes))
     return found
-
-
-async def _whole(session: Session, bucket: bytes, key: bytes, result: GetResult) -> GetResult:
-    try:
-        return await paged_reads.as_typed_value(session, (bucket, key), result)
-    except CallerError:
-        # The value is too large. An error would stop the feed at this key for ever.
-        return GetResult(result.context, [])

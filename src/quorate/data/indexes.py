@@ -1,16 +1,17 @@
 """Queries of secondary indexes.
 
-The replicas' entries are only candidates. Each key is read with a quorum, and counts only if its value still has the
-entry's term. So outdated replicas, expired values and open transactions give no false hits.
+The replicas' entries are only candidates. Each key is read with a quorum, and counts under the term that its value
+has then. So outdated replicas, expired values and open transactions give no false hits.
 """
 
 from __future__ import annotations
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Sequence
 from functools import partial
+from itertools import accumulate
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
 from xxhash import xxh3_64_digest
 
 from quorate.base import steps
@@ -20,11 +21,12 @@ from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, LIST_PAGE_MS, LISTED_READS_MAX, RANGE_BYTES_MAX
 from quorate.data import paged_reads
 from quorate.data.fan_out import for_each
+from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.node.indexes.declarations import Index, named
-from quorate.node.indexes.queries import TERM_BYTES_MAX, EntriesPage, EntriesRequest, Entry, IndexRange
+from quorate.node.indexes.queries import TERM_BYTES_MAX, EntriesPage, EntriesRequest, IndexRange
 from quorate.node.indexes.terms import TEXT_BYTES_MAX, shown_terms, term_of
 from quorate.node.store import KeysPage, Store
 
@@ -33,11 +35,11 @@ OTHER_QUERY: Final = (
 )
 _TAG_BYTES: Final = 8
 _FIRST_READS: Final = 8
-"""Keys that are read together before their sizes are known."""
+"""The number of keys that are read together before their sizes are known."""
 
 
 class Query(NamedTuple):
-    """The keys whose field equals `value`, or is in start ≤ field < stop. None: no such condition."""
+    """Selects the keys whose field equals `value`, or is in start ≤ field < stop. Each of these can be None."""
 
     bucket: bytes
     name: str
@@ -48,13 +50,6 @@ class Query(NamedTuple):
     limit: int = 100
     cursor: str = ""
     values: bool = False
-
-
-class Hits(NamedTuple):
-    keys: list[bytes]
-    results: list[GetResult]
-    rest: IndexRange | None
-    """None: there are no more."""
 
 
 async def query(session: Session, node: Store, request: Query) -> KeysPage:
@@ -69,10 +64,22 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
     tag = xxh3_64_digest(repr((index.id, node.bucket_epoch(bucket), span.begin, span.end, span.reverse)).encode())
     if request.cursor:
         span = _resumed(span, request.cursor, tag)
-    found = await hits(session, node, bucket, index, span, request.limit)
-    cursor = b"" if found.rest is None else tag + (found.rest.end if span.reverse else found.rest.begin)
-    page = KeysPage(found.keys, urlsafe_b64encode(cursor).decode().rstrip("="), found.results if request.values else [])
-    return await paged_reads.with_whole_values(session, bucket, page)
+    walk = Walk(session, node, bucket, index, span)
+    hits, rest = await _page(session, walk, min(request.limit, LIST_PAGE_KEYS_MAX), span.reverse)
+    cursor = b"" if rest is None else tag + (rest.end if span.reverse else rest.begin)
+    values = [await value_to_send(session, (bucket, hit.key), hit.result) for hit in hits if request.values]
+    return KeysPage([hit.key for hit in hits], urlsafe_b64encode(cursor).decode().rstrip("="), values)
+
+
+async def value_to_send(session: Session, key: Key, result: GetResult) -> GetResult:
+    """A key's whole value, or only its context if it is a collection that is too large for one reply.
+
+    An error would end a query or a change feed at that key.
+    """
+    try:
+        return await paged_reads.as_typed_value(session, key, result)
+    except CallerError:
+        return GetResult(result.context, [])
 
 
 def _span_of(index: Index, request: Query) -> IndexRange:
@@ -110,82 +117,120 @@ def _resumed(span: IndexRange, cursor: str, tag: bytes) -> IndexRange:
     return IndexRange(max(place, span.begin), span.end)
 
 
-async def hits(
-    session: Session, node: Store, bucket: bytes, index: Index, span: IndexRange, limit: int, slot: int | None = None
-) -> Hits:
-    """Up to `limit` keys in a span, with their values. Any number of entries may be outdated, so the time is limited
-    too. `slot`: see `EntriesRequest`."""
-    require(session.account, Need.READ, bucket)
-    clock, epoch = session.database.clock, node.bucket_epoch(bucket)
-    ends_ms = clock.monotonic_ms() + LIST_PAGE_MS
-    page = _Page(session, bucket, index, min(limit, LIST_PAGE_KEYS_MAX))
-    rest: IndexRange | None = span
-    try:
-        while rest is not None:
-            wanted = min(max(page.limit - len(page.keys), page.misses) + 1, LIST_PAGE_KEYS_MAX)
-            request = EntriesRequest(bucket, index.id, rest, wanted, slot, session.left_ms())
-            listed = await steps.Wait[EntriesPage | Failure](partial(node.indexes.entries, request))
-            if isinstance(listed, Failure):
-                raise Failed(listed)
-            taken = await page.take(listed.entries)
-            rest = listed.rest if taken == len(listed.entries) else rest.after(b"".join(listed.entries[taken - 1]))
-            if page.is_full() or clock.monotonic_ms() >= ends_ms or not session.connected:
-                break
-            await session.pause()
-    finally:
-        session.hold(-page.size_bytes)
-    if epoch != node.bucket_epoch(bucket):
-        raise Failed(Failure("unavailable", "the bucket was deleted or replaced during the query"))
-    return Hits(page.keys, page.results, rest)
+class Hit(NamedTuple):
+    place: bytes
+    key: bytes
+    result: GetResult
 
 
-class _Page:
-    """The hits that have been confirmed."""
+class Walk:
+    """Finds the hits for one page of a query, a few at a time.
 
-    def __init__(self, session: Session, bucket: bytes, index: Index, limit: int) -> None:
+    A key is read once it is listed, and counts at the place that its value has then. So a key whose field changes is
+    found exactly once, provided that it stays in the part of the span that the walk has covered. It could escape by
+    moving backwards between two listings, so later listings include the entries that were removed since the first.
+
+    `slot` is as in `EntriesRequest`.
+    """
+
+    def __init__(
+        self, session: Session, node: Store, bucket: bytes, index: Index, span: IndexRange, slot: int | None = None
+    ) -> None:
+        require(session.account, Need.READ, bucket)
         self._session = session
-        self._bucket = bucket
+        self._node = node
+        self._request = EntriesRequest(bucket, index.id, span, 1, slot)
         self._index = index
-        self._largest_bytes = 0
-        self.limit = limit
-        self.keys: list[bytes] = []
-        self.results: list[GetResult] = []
-        self.size_bytes = 0
-        self.misses = 0
+        self._epoch = node.bucket_epoch(bucket)
+        self._began_ms: float | None = None
+        self._listed = EntriesPage([], span)
+        """The entries of the latest listing whose keys have not been read yet."""
+        self._found: set[bytes] = set()
+        self._ahead: list[Hit] = []
+        """Hits whose places are in `rest`."""
+        self._largest_bytes = self._misses = 0
+        self.rest: IndexRange | None = span
+        """The part of the span that has not been covered yet, or None at its end."""
 
-    def is_full(self) -> bool:
-        return len(self.keys) >= self.limit or self.size_bytes >= RANGE_BYTES_MAX
+    @property
+    def ahead_bytes(self) -> int:
+        """The memory of the values that were read, and belong to later steps."""
+        return sum([size_of(hit.result) for hit in self._ahead])
 
-    async def take(self, entries: Sequence[Entry]) -> int:
-        """Check entries until the page is full. Returns how many."""
-        taken = 0
-        while taken < len(entries) and not self.is_full():
-            together = max(1, RANGE_BYTES_MAX // self._largest_bytes) if self._largest_bytes else _FIRST_READS
-            count = min(together, LISTED_READS_MAX, max(self.limit - len(self.keys), self.misses))
-            batch = entries[taken : taken + count]
-            found: dict[Entry, GetResult] = {}
-            await for_each(self._session, batch, partial(self._check, found))
-            for entry in batch:
-                if self.is_full():
-                    break
-                taken += 1
-                if entry in found:
-                    self._add(entry[1], found[entry])
-                else:
-                    self.misses += 1
-        return taken
+    async def step(self, count: int) -> list[Hit]:
+        """Cover more of the span, and return about `count` new hits or fewer, sorted.
 
-    async def _check(self, found: dict[Entry, GetResult], entry: Entry) -> None:
-        key = self._bucket, entry[1]
-        result = await self._session.get(key)
+        A key that has moved backwards can sort before the hits of earlier steps.
+        """
+        span = self._request.span
+        assert self.rest is not None, "the walk has not ended"
+        if not self._listed.entries:
+            await self._list(self.rest, min(max(count, self._misses) + 1, LIST_PAGE_KEYS_MAX))
+        together = max(1, RANGE_BYTES_MAX // self._largest_bytes) if self._largest_bytes else _FIRST_READS
+        together = min(together, LISTED_READS_MAX, max(count, self._misses))
+        batch, unread = self._listed.entries[:together], self._listed.entries[together:]
+        keys = list(dict.fromkeys([key for _, key in batch if key not in self._found]))
+        hits = self._ahead + [hit for some in await for_each(self._session, keys, self._read) for hit in some]
+        if self._epoch != self._node.bucket_epoch(self._request.bucket):
+            raise Failed(Failure("unavailable", "the bucket was deleted or replaced during the query"))
+        self._listed = EntriesPage(unread, self._listed.rest)
+        self.rest = rest = span.after(b"".join(batch[-1])) if unread else self._listed.rest
+        self._ahead = [hit for hit in hits if rest is not None and rest.contains(hit.place)]
+        covered = [hit for hit in hits if rest is None or not rest.contains(hit.place)]
+        self._misses += max(0, len(batch) - len(covered))
+        return sorted(covered, key=lambda hit: hit.place, reverse=span.reverse)
+
+    async def _list(self, span: IndexRange, limit: int) -> None:
+        session, clock, age_ms = self._session, self._session.database.clock, 0
+        if self._began_ms is None:
+            self._began_ms = clock.monotonic_ms()
+        else:
+            await session.pause()
+            age_ms = 1 + int(clock.monotonic_ms() - self._began_ms)
+        request = replace(self._request, span=span, limit=limit, timeout_ms=session.left_ms(), age_ms=age_ms)
+        listed = await steps.Wait[EntriesPage | Failure](partial(self._node.indexes.entries, request))
+        if isinstance(listed, Failure):
+            raise Failed(listed)
+        self._listed, self._request = listed, replace(self._request, members=listed.members)
+
+    async def _read(self, key: bytes) -> list[Hit]:
+        name = self._request.bucket, key
+        result = await self._session.get(name)
         self._largest_bytes = max(self._largest_bytes, size_of(result), 1)
-        terms = await paged_reads.look(self._session, key, result, partial(shown_terms, self._index, result.siblings))
-        if entry[0] in terms:
-            found[entry] = result
+        terms = await paged_reads.look(self._session, name, result, partial(shown_terms, self._index, result.siblings))
+        hits = [Hit(term + key, key, result) for term in sorted(terms) if self._request.span.contains(term + key)]
+        if hits:
+            self._found.add(key)
+        return hits
 
-    def _add(self, key: bytes, result: GetResult) -> None:
-        self.keys.append(key)
-        self.results.append(result)
-        size_bytes = size_of(result) + len(key) + paged_reads.size_in_pages(result)
-        self.size_bytes += min(size_bytes, RANGE_BYTES_MAX)
-        self._session.hold(min(size_bytes, RANGE_BYTES_MAX))
+
+async def _page(session: Session, walk: Walk, limit: int, reverse: bool) -> tuple[list[Hit], IndexRange | None]:
+    """Up to `limit` hits, and the rest of the span. Any number of entries may be outdated, so time is limited too."""
+    clock, span = session.database.clock, walk.rest
+    assert span is not None, "the walk has not begun"
+    hits: list[Hit] = []
+    ends_ms, held_bytes = clock.monotonic_ms() + LIST_PAGE_MS, 0
+    try:
+        while walk.rest is not None and len(hits) < limit and held_bytes + walk.ahead_bytes < RANGE_BYTES_MAX:
+            try:
+                found = await walk.step(limit - len(hits))
+            except Failed as error:
+                if error.failure.kind != "unavailable" or walk.rest is span:
+                    raise
+                break  # The page is complete so far, and the next one starts a new walk.
+            hits, size = hits + found, sum(map(_size_of_hit, found))
+            held_bytes += size
+            session.hold(size)
+            if clock.monotonic_ms() >= ends_ms or not session.connected:
+                break
+    finally:
+        session.hold(-held_bytes)
+    hits.sort(key=lambda hit: hit.place, reverse=reverse)
+    for count, size in enumerate(accumulate(map(_size_of_hit, hits[:-1])), start=1):
+        if count == limit or size >= RANGE_BYTES_MAX:
+            return hits[:count], span.after(hits[count - 1].place)
+    return hits, walk.rest
+
+
+def _size_of_hit(hit: Hit) -> int:
+    return min(size_of(hit.result) + len(hit.key) + paged_reads.size_in_pages(hit.result), RANGE_BYTES_MAX)

@@ -13,18 +13,19 @@ from quorate.api.dynamodb.items import projected
 from quorate.api.dynamodb.shapes import Shape, one_of, structure, unquoted_violation, violations
 from quorate.base.steps import Divided
 from quorate.data.session import Failed
-from quorate.data.tables import limits, reads
+from quorate.data.tables import indexes, limits, reads
 from quorate.data.tables.errors import TableError, invalid, invalid_parameter
 from quorate.data.tables.expressions.evaluation import holds, holds_in_steps, is_long, paths_in
 from quorate.data.tables.expressions.syntax import Path
-from quorate.data.tables.indexes import IndexQuery, place_of
 from quorate.data.tables.key_ranges import KeyRange, range_of
 from quorate.data.tables.table import KEY_MISMATCH, Index, Table
-from quorate.data.tables.values import Item, checked_item
+from quorate.data.tables.values import Item, Value, checked_item
 from quorate.node.store import OTHER_SEGMENT
 
 _BAD_START: Final = "The provided starting key is invalid"
 _SEGMENTS_MAX: Final = 1_000_000
+_INDEX_ORDER_LEVEL: Final = 10
+"""Below this feature level, a scan of an index has the order of the table, since any node may get its next page."""
 
 
 async def query(call: Call, request: Document) -> Document:
@@ -35,26 +36,53 @@ async def query(call: Call, request: Document) -> Document:
     assert clauses.keys is not None, "one of the two parameters is there"
     if problem := _bad_select(request, clauses):
         raise violations(problem)
-    table, index = await _target(call, request, clauses, start)
+    table, index = await target_of(call, request, clauses, start)
     schema, reverse = (index or table).schema, not request.get("ScanIndexForward", True)
     places = range_of(table, index, clauses.keys)
-    filtered = list(paths_in(clauses.condition)) if clauses.condition else []
-    for path in filtered:
+    for path in paths_in(clauses.condition) if clauses.condition else ():
         if (name := path.parts[0]) in dict(schema.attributes):
             what = "QueryFilter" if "QueryFilter" in request else "Filter Expression"
             raise invalid(f"{what} can only contain non-primary key attributes: Primary key attribute: {name}")
-    if index is not None and (lacking := _not_projected(table, index, filtered)):
+    check_filter(table, index, clauses)
+    if start is not None:
+        places = _after(places, indexes.place_of(table, index, start), reverse)
+    partition_key = clauses.keys[schema.partition[0].name].values[0]
+    page = await query_page(call, table, index, partition_key, places, reverse, limit_of(request))
+    return await _reply(call, request, clauses, page, table, index)
+
+
+def limit_of(request: Document) -> int:
+    """The most items that a page may read."""
+    limit: int = request.get("Limit", limits.PAGE_BYTES_MAX)
+    return limit
+
+
+def check_filter(table: Table, index: Index | None, clauses: Clauses) -> None:
+    """Raise `TableError` if the filter of a query uses attributes that its index does not project."""
+    if index and clauses.condition and (lacking := _not_projected(table, index, list(paths_in(clauses.condition)))):
         raise invalid_parameter(
             f"Secondary index {index.name} does not project one or more filter attributes: [{lacking}]"
         )
-    if start is not None:
-        places = _after(places, place_of(table, index, start), reverse)
+
+
+async def query_page(
+    call: Call, table: Table, index: Index | None, partition_key: Value, places: KeyRange, reverse: bool, limit: int
+) -> reads.Page:
+    session = call.session
     if index is None:
-        source: reads.Source = reads.query(call.session, table, places, reverse)
-    else:
-        partition_key = clauses.keys[schema.partition[0].name].values[0]
-        source = IndexQuery(call.session, call.catalog.node, table, index, partition_key, places, reverse)
-    return await _page(call, request, clauses, source, table, index)
+        return await reads.read_page(session, reads.query(session, table, places, reverse), table, None, limit)
+    return await indexes.read_page(session, call.catalog.node, table, index, partition_key, places, reverse, limit)
+
+
+async def scan_page(
+    call: Call, table: Table, index: Index | None, start: Item | None, limit: int, segment: tuple[int, int] = (0, 1)
+) -> reads.Page:
+    """Read a page of a scan. Segments are parts of the table, so only a scan without them can use the index itself."""
+    session, node = call.session, call.catalog.node
+    if index is None or segment[1] > 1 or node.level() < _INDEX_ORDER_LEVEL:
+        return await reads.read_page(session, reads.scan(session, table, segment, start), table, index, limit)
+    places = KeyRange(b"") if start is None else KeyRange(b"").after(indexes.place_of(table, index, start), False)
+    return await indexes.read_page(session, node, table, index, None, places, False, limit)
 
 
 def _check_lowest(request: Document, name: str, lowest: int) -> None:
@@ -77,16 +105,15 @@ async def scan(call: Call, request: Document) -> Document:
     segment, total = _segment_of(request)
     if problem := _bad_select(request, clauses):
         raise violations(problem)
-    table, index = await _target(call, request, clauses, start)
+    table, index = await target_of(call, request, clauses, start)
     try:
-        return await _page(
-            call, request, clauses, reads.scan(call.session, table, (segment, total), start), table, index
-        )
+        page = await scan_page(call, table, index, start, limit_of(request), (segment, total))
     except Failed as error:
         if error.failure.message != OTHER_SEGMENT:
             raise
         advice = f"Please use ExclusiveStartKey with correct Segment. TotalSegments: {total} Segment: {segment}"
         raise invalid(f"{_BAD_START}: Invalid ExclusiveStartKey. {advice}") from None
+    return await _reply(call, request, clauses, page, table, index)
 
 
 def _segment_of(request: Document) -> tuple[int, int]:
@@ -109,7 +136,7 @@ def _start_of(request: Document) -> Item | None:
         raise
 
 
-async def _target(call: Call, request: Document, clauses: Clauses, start: Item | None) -> tuple[Table, Index | None]:
+async def target_of(call: Call, request: Document, clauses: Clauses, start: Item | None) -> tuple[Table, Index | None]:
     """Find the table and index that a request reads, and validate the request against them."""
     table, index = await call.readable(request["TableName"]), None
     if "IndexName" in request and table.index(request["IndexName"]) is None:
@@ -162,11 +189,11 @@ def _not_projected(table: Table, index: Index, paths: Sequence[Path]) -> str:
     return ", ".join([name for name in names if name not in held])
 
 
-async def _page(
-    call: Call, request: Document, clauses: Clauses, source: reads.Source, table: Table, index: Index | None
-) -> Document:
-    page = await reads.read_page(call.session, source, table, index, request.get("Limit", limits.PAGE_BYTES_MAX))
-    meter, consistent = Meter(request), request.get("ConsistentRead", False)
+async def selected(
+    call: Call, request: Document, clauses: Clauses, page: reads.Page, table: Table, index: Index | None, meter: Meter
+) -> list[Item]:
+    """Filter and project the items of a page, and add their capacity to `meter`."""
+    consistent = request.get("ConsistentRead", False)
     meter.read(table, page.size, consistent, index)
     # A local index fetches from the table what it does not project.
     fetches = index is not None and index.local and (request.get("Select") == "ALL_ATTRIBUTES" or clauses.projection)
@@ -188,6 +215,14 @@ async def _page(
             yield
 
     await call.session.database.long_steps.run(select())
+    return items
+
+
+async def _reply(
+    call: Call, request: Document, clauses: Clauses, page: reads.Page, table: Table, index: Index | None
+) -> Document:
+    meter = Meter(request)
+    items = await selected(call, request, clauses, page, table, index, meter)
     reply: Document = {"Count": len(items), "ScannedCount": len(page.items), **meter.of_one()}
     if request.get("Select") != "COUNT":
         reply["Items"] = items

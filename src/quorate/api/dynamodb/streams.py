@@ -40,7 +40,7 @@ class _Found(NamedTuple):
     """True if the table was deleted, so that the records are in `deleted_streams`."""
 
     def head(self, shard: int) -> Key:
-        return (deleted_streams if self.is_copy else streams).head_key(self.table, self.stream, shard)
+        return (deleted_streams.head_key if self.is_copy else streams.head_key)(self.table, self.stream, shard)
 
     @property
     def is_closed(self) -> bool:

@@ -103,7 +103,9 @@ async def find(session: Session, table_name: str, created_ms: int) -> Table | No
     """The deleted table that had this stream, with only that stream."""
     require(session.account, Need.READ, bucket_of(table_name))
     key = TOKEN_BUCKET, _PREFIX + _name(table_name, created_ms)
-    return await load(trusted(session), key, _TABLES) if session.is_register(key) else None
+    if not session.is_register(key):
+        return None
+    return await load(trusted(session), key, _TABLES)
 
 
 async def listed(session: Session, table_name: str, after: tuple[str, int], count: int) -> list[Table]:

@@ -1,8 +1,8 @@
 """Declares and queries a table's local and global indexes.
 
-The table's description is what counts. The replicas' indexes (`data.indexes`) only make a query fast. If one is not
-declared yet, or is being built, the query reads the item collection (local) or the table (global), and keeps the first
-items in the order of the index. So an index answers correctly from the moment that it is in the description.
+The table's description defines its indexes, and the replicas' indexes (`data.indexes`) only make a query fast. If one
+is not declared yet, is being built or is unavailable, the query reads the item collection (local) or the table (global)
+instead, and sorts the items itself. So an index answers correctly as soon as it is in the description.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from functools import partial
 from quorate.base import steps
 from quorate.base.failure import Failure
 from quorate.base.keyspace import prefix_end, slot_of_tag
-from quorate.data.indexes import hits
+from quorate.data.indexes import Walk
 from quorate.data.session import Failed, Session
 from quorate.data.tables import limits, reads
 from quorate.data.tables.key_ranges import KeyRange
@@ -30,7 +30,7 @@ def _declaration(index: Index) -> declarations.Index:
 
 
 async def declare(node: Store, bucket: bytes, table: Table | None) -> None:
-    """Have the replicas keep exactly the table's indexes. If that fails, `upkeep` tries again."""
+    """Declare exactly the table's indexes to the replicas. If that fails, `upkeep` tries again."""
     wanted = [_declaration(index) for index in (table.indexes if table else ())]
     declared = [index for index in node.indexes.declared(bucket) if index.attributes]
     create = [index for index in wanted if not any(map(index.is_like, declared))]
@@ -51,89 +51,102 @@ async def being_created(session: Session, node: Store, table: Table) -> list[str
 
 
 def place_of(table: Table, index: Index | None, item: Item) -> bytes:
-    """Where an item is in a table, or in an index that holds it."""
+    """The bytes that order an item in its table, or in an index that holds it (see `KeyRange`)."""
     return ((index and term_of(item, index.schema.attributes)) or b"") + table.key_of(item)[1]
 
 
-class IndexQuery:
-    """A `reads.Source` of the items in a range of an index."""
+async def read_page(
+    session: Session,
+    node: Store,
+    table: Table,
+    index: Index,
+    partition_key: Value | None,
+    places: KeyRange,
+    reverse: bool,
+    limit: int,
+) -> reads.Page:
+    """The first items in a range of an index, in its order. `partition_key` is None for a scan."""
+    collection = table.collection_prefix(comparable(partition_key)) if index.local and partition_key else b""
+    for declared in filter(_declaration(index).is_like, node.indexes.declared(table.bucket)):
+        end = places.prefix + places.stop if places.stop else places.prefix and prefix_end(places.prefix)
+        span = IndexRange(places.prefix + places.start, end, reverse)
+        walk = Walk(session, node, table.bucket, declared, span, slot_of_tag(table.bucket, collection))
+        try:
+            return await _Listed(session, table, walk).page(index, reverse, limit)
+        except Failed as error:
+            if error.failure.kind == "overloaded" or not session.connected:
+                raise
+    source = reads.query(session, table, KeyRange(collection)) if collection else reads.scan(session, table)
+    return await reads.read_page(session, _Searched(source, table, index, places, reverse), table, index, limit)
 
-    def __init__(
-        self,
-        session: Session,
-        node: Store,
-        table: Table,
-        index: Index,
-        partition_key: Value,
-        places: KeyRange,
-        reverse: bool,
-    ) -> None:
+
+class _Listed:
+    """A `reads.Source` of the items that the replicas' index finds."""
+
+    def __init__(self, session: Session, table: Table, walk: Walk) -> None:
         self._session = session
-        self._node = node
         self._table = table
-        self._index = index
-        self._collection = table.collection_prefix(comparable(partition_key)) if index.local else b""
-        self._places: KeyRange | None = places
-        self._reverse = reverse
+        self._walk = walk
         self._undecoded = Undecoded(session)
+        self._step_places: list[bytes] = []
+        """The places of the hits in the walk's latest step, in order."""
+
+    async def page(self, index: Index, reverse: bool, limit: int) -> reads.Page:
+        """Read a page and sort it, because an item that moves during the walk can be found out of order."""
+        page = await reads.read_page(self._session, self, self._table, index, limit)
+        placed = {place_of(self._table, index, item): item for item in page.items}
+        order = sorted(placed, reverse=reverse)
+        if page.full:
+            # The next page begins after this one's last item, so no item may follow a hit that did not fit.
+            last = next(reversed(placed))
+            unused = [place for place in self._step_places if place != last and (place < last) == reverse]
+            order = [place for place in order if not unused or (place > unused[0]) == reverse]
+        return page._replace(items=[placed[place] for place in order])
 
     async def more(self, count: int) -> list[Item] | None:
-        if self._undecoded.results:
-            return await self._undecoded.some()
-        if self._places is None:
-            return None
-        for declared in filter(_declaration(self._index).is_like, self._node.indexes.declared(self._table.bucket)):
-            try:
-                return await self._look_up(declared, self._places, min(count, limits.LISTED_ITEMS_MAX))
-            except Failed as error:
-                if error.failure.kind == "overloaded":
-                    raise
-        return await self._search(self._places, count)
-
-    async def _look_up(self, declared: declarations.Index, places: KeyRange, count: int) -> list[Item]:
-        table, prefix = self._table, places.prefix
-        span = IndexRange(
-            prefix + places.start, prefix + places.stop if places.stop else prefix_end(prefix), self._reverse
-        )
-        slot = slot_of_tag(table.bucket, self._collection)
-        found = await hits(self._session, self._node, table.bucket, declared, span, count, slot)
-        if found.rest is None:
-            self._places = None
-        elif self._reverse:
-            self._places = places._replace(stop=found.rest.end[len(prefix) :])
-        else:
-            self._places = places._replace(start=found.rest.begin[len(prefix) :])
-        results = [one for key, one in zip(found.keys, found.results, strict=True) if key.startswith(table.item_prefix)]
-        self._undecoded.results += results
+        if not self._undecoded.results:
+            if self._walk.rest is None:
+                return None
+            self._session.renew_rights()
+            if not self._session.connected or self._walk.ahead_bytes > limits.PAGE_DECODED_BYTES_MAX:
+                raise Failed(Failure("unavailable", "the query of the index was abandoned"))
+            hits = [hit for hit in await self._walk.step(count) if hit.key.startswith(self._table.item_prefix)]
+            self._step_places = [hit.place for hit in hits]
+            self._undecoded.results += [hit.result for hit in hits]
         return await self._undecoded.some()
 
-    async def _search(self, places: KeyRange, count: int) -> list[Item]:
-        table, index = self._table, self._index
-        if index.local:
-            source = reads.query(self._session, table, KeyRange(self._collection))
-        else:
-            source = reads.scan(self._session, table)
+
+class _Searched:
+    """A `reads.Source` that reads all of another one, and returns one page of its items in the order of an index."""
+
+    def __init__(self, source: reads.Source, table: Table, index: Index, places: KeyRange, reverse: bool) -> None:
+        self._source: reads.Source | None = source
+        self._table = table
+        self._index = index
+        self._places = places
+        self._reverse = reverse
+
+    async def more(self, count: int) -> list[Item] | None:
+        source, self._source = self._source, None
+        if source is None:
+            return None
+        table, index, places = self._table, self._index, self._places
         first: list[tuple[bytes, int, Item]] = []
-        is_cut = False
         while (items := await source.more(limits.LISTED_ITEMS_MAX)) is not None:
             for item in items:
-                term = term_of(item, index.schema.attributes)
-                if term is not None and term.startswith(places.prefix):
-                    place = term + table.key_of(item)[1]
-                    if places.contains(place):
-                        weight = reads.weight(item_size(item), item_size(table.entry(item, index)))
-                        first.append((place, weight, item))
+                entry = table.entry(item, index)
+                if entry is not None and places.contains(place := place_of(table, index, item)):
+                    first.append((place, reads.weight(item_size(item), item_size(entry)), item))
             first.sort(reverse=self._reverse)
             if _cut(first, count):
                 # Nothing after the last item that is kept can be among the first.
-                is_cut, last = True, first[-1][0][len(places.prefix) :]
+                last = first[-1][0][len(places.prefix) :]
                 places = places._replace(start=last) if self._reverse else places._replace(stop=last)
-        self._places = self._places.after(first[-1][0], self._reverse) if is_cut and self._places else None
         return [item for _, _, item in first]
 
 
 def _cut(entries: list[tuple[bytes, int, Item]], count: int) -> bool:
-    """Keep at most `count` entries, and no more than fill a page. True if any were dropped."""
+    """Keep at most `count` entries, and no more than fill a page. Returns True if any were dropped."""
     total = 0
     for kept, (_, size, _) in enumerate(entries[:-1], start=1):
         total += size

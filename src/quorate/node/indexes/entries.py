@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from heapq import merge
 from struct import Struct
 from typing import Final
 
@@ -32,6 +33,7 @@ from quorate.node.indexes.builds import BUILD_BYTES, STATES, Build, new_number, 
 from quorate.node.indexes.declarations import Index
 from quorate.node.indexes.feed_list import Feed
 from quorate.node.indexes.queries import TERM_BYTES_MAX, Entry, IndexRange
+from quorate.node.indexes.removals import Removals
 from quorate.node.indexes.terms import possible_terms
 from quorate.node.membership.view import NodeView
 from quorate.node.storage import NodeStorage
@@ -65,6 +67,7 @@ class IndexEntries:
         """The current builds, by the id of their index."""
         self.on_work: Callable[[], None] = lambda: None
         """Called when there may be records to index, or rows to remove."""
+        self.removals = Removals(ports.clock)
         self._load()
 
     def _load(self) -> None:
@@ -170,23 +173,30 @@ class IndexEntries:
             before = _decode_terms(raw) if old is not None and (raw := opened(old)) else set()
             if terms != before:
                 prefix = build.entries_prefix(bucket)
-                batch += [(Space.META, prefix + term + name, None) for term in sorted(before - terms)]
+                for term in sorted(before - terms):
+                    batch.append((Space.META, entry := prefix + term + name, None))
+                    self.removals.add(entry, _ENTRY.pack(partition, len(term)))
                 for term in sorted(terms - before):
                     batch.append((Space.META, prefix + term + name, _ENTRY.pack(partition, len(term))))
                 batch.append((Space.META, row, sealed(msgspec.msgpack.encode(sorted(terms))) if terms else None))
         return batch
 
     def listed(
-        self, build: Build, bucket: bytes, partitions: set[int], span: IndexRange, limit: int
+        self, build: Build, bucket: bytes, partitions: set[int], span: IndexRange, limit: int, removed_ms: int = 0
     ) -> tuple[list[Entry], bytes]:
         """List the first entries of these partitions in a span. Also returns the last place that was examined, which is
-        empty if the span has no more entries."""
+        empty if the span has no more entries. Entries that were removed in the last `removed_ms` are included."""
         self._storage.commits.flush()
         prefix = build.entries_prefix(bucket)
         begin, end = prefix + span.begin, prefix + span.end if span.end else prefix_end(prefix)
         entries: list[Entry] = []
         place, size_bytes = b"", 0
         rows = self._engine.scan(Space.META, begin, end, span.reverse) if begin < end else iter(())
+        if removed_ms:
+            # One entry is enough to have a key read, so list only the first that it had in the span.
+            removed = sorted(self.removals.between(begin, end, removed_ms), reverse=not span.reverse)
+            first = {row[len(prefix) + _ENTRY.unpack(value)[1] :]: (row, value) for row, value in removed}
+            rows = merge(rows, sorted(first.values(), reverse=span.reverse), reverse=span.reverse)
         for count, (row, value) in enumerate(rows):
             if len(entries) >= limit or count >= LOOKED_AT_MAX or size_bytes >= LOOKED_AT_BYTES_MAX:
                 return entries, place

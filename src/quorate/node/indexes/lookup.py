@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, SLOTS
@@ -30,6 +32,8 @@ ATTEMPTS_MAX: Final = 3
 RING_DELAY_MS: Final = 20
 SPARE_ENTRIES: Final = 16
 """A member lists its expected share of a page, plus this many entries."""
+REMOVALS_LEVEL: Final = 10
+"""The feature level from which replicas list the entries that they have recently removed."""
 BUILDING: Final = "the index is still being built; `quorate index list` shows its progress"
 
 
@@ -50,16 +54,22 @@ class Lookup:
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
         clock = self._ports.clock
-        ends_ms = clock.monotonic_ms() + (request.timeout_ms or self._ports.options.request_timeout_ms)
+        limit_ms = request.timeout_ms or self._ports.options.request_timeout_ms
+        ends_ms, removed_ms = clock.monotonic_ms() + limit_ms, 0
+        if request.age_ms and self._view.level >= REMOVALS_LEVEL:
+            # A replica can answer at any time until the request times out.
+            removed_ms = int(request.age_ms + limit_ms + self._peers.patience_ms(self._view.other_numbers))
         for _ in range(ATTEMPTS_MAX):
             version = self._view.version
             # Wait at most half of the remaining time, because the caller needs the rest to read the keys.
-            answers = await self._ask(request, max(1, int(ends_ms - clock.monotonic_ms()) // 2))
+            answers = await self._ask(request, max(1, int(ends_ms - clock.monotonic_ms()) // 2), removed_ms)
+            answers = {member: one for member, one in answers.items() if member in (request.members or answers)}
             wanted, needs_all = self._partitions(request), request.slot is not None
             failure = uncovered(self._node, request.bucket, wanted, answers, BUILDING, needs_all)
             if failure is None and version == self._view.version:
                 lists = [(answer.entries, answer.upto) for answer in answers.values()]
-                return merged(lists, request.span, request.limit)
+                members = [member for member, answer in answers.items() if answer.partitions]
+                return replace(merged(lists, request.span, request.limit), members=members)
             is_stale = any(answer.status == Status.STALE_RING for answer in answers.values())
             if failure is not None and version == self._view.version and not is_stale:
                 return failure
@@ -71,7 +81,7 @@ class Lookup:
         first = 0 if request.slot is None else request.slot * count // SLOTS
         return range(count) if request.slot is None else range(first, first + 1)
 
-    def _ask(self, request: EntriesRequest, timeout_ms: int) -> Wait[Answers]:
+    def _ask(self, request: EntriesRequest, timeout_ms: int, removed_ms: int) -> Wait[Answers]:
         view, peers, own = self._view, self._peers, self._ports.number
         bucket, wanted = view.bucket(request.bucket), self._partitions(request)
         asked: dict[int, list[int]] = {}
@@ -89,7 +99,15 @@ class Lookup:
             for member, partitions in asked.items():
                 limit = min(request.limit, request.limit * len(partitions) // len(wanted) + SPARE_ENTRIES)
                 question = IndexAsk(
-                    gather.id, timeout_ms, view.version, stored, request.index, partitions, request.span, limit
+                    gather.id,
+                    timeout_ms,
+                    view.version,
+                    stored,
+                    request.index,
+                    partitions,
+                    request.span,
+                    limit,
+                    removed_ms,
                 )
                 if member == own:
                     gather.answers[own] = self._answer(question)
@@ -116,7 +134,11 @@ class Lookup:
             # Flush first, because a failure to index a record moves the backfill back.
             self._node.storage.commits.flush()
             partitions = complete(self._node, self._scanner, build, question.bucket, question.partitions)
-            entries, upto = self._entries.listed(build, question.bucket, set(partitions), question.span, question.limit)
+            if question.removed_ms and not self._entries.removals.reaches_back(question.removed_ms):
+                return IndexReply(question.id, Status.NOT_READY)
+            entries, upto = self._entries.listed(
+                build, question.bucket, set(partitions), question.span, question.limit, question.removed_ms
+            )
         except StorageError:
             return IndexReply(question.id, Status.FENCED)
         is_building = build.partitions_done(count) < count

@@ -31,7 +31,7 @@ class IndexReply(PeerReply, frozen=True, tag=131):
     building: bool = False
 
 
-class IndexAsk(PeerRequest, frozen=True, tag=130):
+class IndexAsk(PeerRequest, frozen=True, tag=130, omit_defaults=True):
     """Asks a replica for the first entries of an index in these partitions."""
 
     bucket: Bucket
@@ -39,6 +39,8 @@ class IndexAsk(PeerRequest, frozen=True, tag=130):
     partitions: Partitions
     span: IndexRange
     limit: Annotated[int, Meta(ge=1, le=LIST_PAGE_KEYS_MAX)]
+    removed_ms: Count = 0
+    """Also list the entries that were removed up to this long ago. It is sent from `REMOVALS_LEVEL` on."""
 
     replies = (IndexReply,)
 

@@ -28,6 +28,9 @@ class IndexRange(msgspec.Struct, frozen=True, array_like=True):
     end: Place = b""
     reverse: bool = False
 
+    def contains(self, place: bytes) -> bool:
+        return self.begin <= place and (not self.end or place < self.end)
+
     def after(self, place: bytes) -> IndexRange:
         """The rest of the span after `place`, in the direction of reading."""
         return IndexRange(self.begin, place, True) if self.reverse else IndexRange(place + b"\0", self.end)
@@ -42,6 +45,10 @@ class EntriesRequest(msgspec.Struct, frozen=True):
     slot: int | None = None
     """If it is set, all wanted keys are in this slot, and every replica of the slot must answer."""
     timeout_ms: int = 0
+    age_ms: int = 0
+    """The time since the page's first listing, or 0 for that one. Entries that were removed since are listed too."""
+    members: Sequence[int] = ()
+    """The members that have answered all earlier listings of the page. No other one can add to them."""
 
 
 class EntriesPage(msgspec.Struct, frozen=True):
@@ -49,6 +56,8 @@ class EntriesPage(msgspec.Struct, frozen=True):
     """The entries in the order of the span. Any of them may be outdated."""
     rest: IndexRange | None
     """The part of the span that has not been listed, or None if this was the last page."""
+    members: Sequence[int] = ()
+    """The members whose lists were merged."""
 
 
 def merged(lists: Sequence[tuple[Sequence[Entry], bytes]], span: IndexRange, limit: int) -> EntriesPage:

@@ -10,9 +10,11 @@ from typing import Any
 
 import pytest
 
+from quorate.data import indexes as index_queries
+from quorate.data.indexes import Walk
 from quorate.node.indexes.declarations import IndexChange
 from quorate.node.listing.messages import Scan
-from tests.unit.table_cluster import Refused, TableCluster, index, item, values
+from tests.unit.table_cluster import TABLE, Refused, TableCluster, index, item, values
 
 SORT_KEYS = {
     "N": ["-1000", "-10.5", "-10", "-1", "-0.01", "0", "0.01", "1", "1.5", "10", "100"],
@@ -96,6 +98,89 @@ def test_upkeep_declares_an_index_and_its_queries_then_list_no_keys(cluster: Tab
     assert not any(isinstance(message, Scan) for _, _, message in cluster.sent)
     cluster.ask("DeleteTable")
     assert cluster.nodes[2].indexes.declared(b"dynamodb.things") == ()
+
+
+@pytest.mark.parametrize(
+    ("name", "listed_max", "limit"),
+    [
+        ("local", 1_000, None),
+        ("global", 8, None),
+        *[pytest.param(*case, marks=pytest.mark.extended) for case in [("local", 8, 6), ("global", 8, 3)]],
+    ],
+)
+def test_a_page_has_each_moving_item_once(
+    cluster: TableCluster, monkeypatch: pytest.MonkeyPatch, name: str, listed_max: int, limit: int | None
+) -> None:
+    """Six items keep changing their places. With a small `listed_max`, a page can take several listings."""
+    monkeypatch.setattr(index_queries, "LIST_PAGE_KEYS_MAX", listed_max)
+    chance = random.Random(name)
+    cluster.create({"pk": "S", "sk": "N", "g": "S", "r": "N"}, **INDEXES)
+    for number in range(6):
+        cluster.ask("PutItem", Item=item(pk="p", sk=number, g="p", r=number))
+    cluster.world.run(2_000)
+    cluster.sent.clear()
+    query = {"TableName": TABLE, "IndexName": name, "Limit": limit, **values(p="p")}
+    query["KeyConditionExpression"] = f"{'pk' if name == 'local' else 'g'} = :p"
+    writers: dict[int, list[Any]] = {node: ["is idle"] for node in (1, 2, 3)}
+    for round_ in range(12):
+        forward = round_ % 2 == 0
+        replies = cluster.send("Query", {**query, "ScanIndexForward": forward})
+        for _ in range(1_000):
+            for node in [node for node, written in writers.items() if written]:
+                moved = item(pk="p", sk=chance.randrange(6), g="p", r=chance.randrange(1_000))
+                writers[node] = cluster.send("PutItem", {"TableName": TABLE, "Item": moved}, node)
+            cluster.world.run(1)
+            if replies:
+                break
+        page = replies[0].document
+        keys, ranks = [[int(one[attribute]["N"]) for one in page["Items"]] for attribute in ("sk", "r")]
+        assert ranks == sorted(ranks, reverse=not forward)
+        assert len(set(keys)) == len(keys) > 0
+        assert len(keys) == 6 or (limit is not None and len(keys) <= limit and "LastEvaluatedKey" in page)
+    assert not any(isinstance(message, Scan) for _, _, message in cluster.sent)
+
+
+@pytest.mark.parametrize(("limit", "first_page"), [(None, "450123"), (5, "45012"), (4, "4")])
+def test_items_that_move_backwards_during_a_page_are_sorted_in_and_never_skipped(
+    cluster: TableCluster, monkeypatch: pytest.MonkeyPatch, limit: int | None, first_page: str
+) -> None:
+    """After three items were found, the last two move to the front."""
+    cluster.create({"pk": "S", "sk": "N", "g": "S", "r": "N"}, **INDEXES)
+    for number in range(6):
+        cluster.ask("PutItem", Item=item(pk="p", sk=number, g="p", r=[0, 1, 2, 9, 3, 4][number]))
+    cluster.world.run(2_000)
+    step, steps = Walk.step, []
+
+    async def step_with_moves(walk: Walk, count: int) -> Any:
+        steps.append(count)
+        for number in (4, 5) if len(steps) == 2 else ():
+            moved = {"TableName": TABLE, "Item": item(pk="p", sk=number, g="p", r=number - 9)}
+            replies = cluster.send("PutItem", moved, 2)
+            while not replies:
+                await walk._session.pause(10)
+        return await step(walk, 3)
+
+    monkeypatch.setattr(index_queries, "LIST_PAGE_KEYS_MAX", 3)
+    monkeypatch.setattr(Walk, "step", step_with_moves)
+    request = {"IndexName": "global", "KeyConditionExpression": "g = :p", "Limit": limit, **values(p="p")}
+    pages = ["".join(one["sk"]["N"] for one in page["Items"]) for page in cluster.pages("Query", **request)]
+    assert (pages[0], "".join(pages)) == (first_page, "450123")
+
+
+@pytest.mark.parametrize("level", [9, 10])
+def test_a_scan_of_an_index_lists_only_its_entries_once_all_nodes_can(level: int) -> None:
+    cluster = TableCluster(level=level)
+    cluster.create({"pk": "S", "sk": "N", "g": "S", "r": "N"}, **INDEXES)
+    for number in range(8):
+        cluster.ask(
+            "PutItem",
+            Item=item(pk=str(number), sk=0, **({"g": "ab"[number % 4 // 2], "r": -number} if number % 2 else {})),
+        )
+    cluster.world.run(2_000)
+    cluster.sent.clear()
+    for name in ("local", "global"):
+        assert sorted(one["pk"]["S"] for one in cluster.items(IndexName=name, Limit=3)) == list("1357")
+    assert any(isinstance(message, Scan) for _, _, message in cluster.sent) == (level == 9)
 
 
 def test_segments_hold_each_item_once(cluster: TableCluster) -> None:

@@ -9,11 +9,15 @@ from typing import Any
 
 import pytest
 from hiredis import ReplyError
+from msgspec.structs import replace
 
 from quorate.base.keyspace import stored_bucket
 from quorate.base.options import NodeOptions
+from quorate.base.steps import Wait
+from quorate.data import paged_reads
 from quorate.dynamo.quorum.requests import GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.node.indexes import lookup, removals
 from quorate.node.indexes.builds import STATES
 from quorate.node.requests import PutRequest
 from quorate.node.store import MembershipChange
@@ -115,6 +119,42 @@ def test_a_query_sees_each_acknowledged_write_and_no_outdated_entry() -> None:
     assert query(cluster, "EQ", 2, node=3) == ["k"]
     cluster.kill(2)
     assert isinstance(call(cluster, "KV.QUERY", "b", "n", node=3), ReplyError)
+
+
+@pytest.mark.parametrize("remembered_bytes", [1 << 20, 0])
+def test_a_key_that_moves_backwards_between_two_listings_is_not_lost(
+    monkeypatch: pytest.MonkeyPatch, remembered_bytes: int
+) -> None:
+    """If the replicas have forgotten where the key was, the page ends before its second listing."""
+    monkeypatch.setattr(removals, "KEPT_BYTES_MAX", remembered_bytes)
+    monkeypatch.setattr(lookup, "SPARE_ENTRIES", -98)  # Each listing has at most three entries.
+    cluster = MembershipCluster(3)
+    create(cluster)
+    for number, key in enumerate(KEYS[:5], start=1):
+        put(cluster, key, number)
+    cluster.world.run(2_000)
+    page, moved = lookup.Lookup.page, []
+
+    async def page_after_a_move(self: lookup.Lookup, request: Any) -> Any:
+        if request.age_ms and not moved:
+            write = PutRequest(b"b", KEYS[4].encode(), b'{"n": 0}', w=3)
+            moved.append(await Wait(partial(cluster.nodes[2].put, write)))
+        return await page(self, replace(request, limit=101))
+
+    monkeypatch.setattr(lookup.Lookup, "page", page_after_a_move)
+    cursor, keys = call(cluster, "KV.QUERY", "b", "n", "FROM", 0)
+    expected = [KEYS[4], *KEYS[:4]] if remembered_bytes else KEYS[:3]
+    assert ([key.decode() for key in keys], bool(cursor)) == (expected, not remembered_bytes)
+
+
+def test_a_hash_that_is_too_large_to_send_does_not_end_a_query(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(paged_reads, "ONE_VALUE_BYTES_MAX", 10)
+    cluster = MembershipCluster(3, options=NodeOptions(page_fanout=2))
+    create(cluster)
+    call(cluster, "HSET", "b:large", "n", 1, *[part for field in range(20) for part in (field, "x")])
+    put(cluster, "small", 2)
+    _, (large, small) = call(cluster, "KV.QUERY", "b", "n", "FROM", 0, "VALUES")
+    assert (large[0], large[-1], small[0], len(small[-1])) == (b"large", [], b"small", 1)
 
 
 def test_a_field_of_a_paged_hash_is_indexed() -> None:
