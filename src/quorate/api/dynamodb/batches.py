@@ -33,14 +33,14 @@ from quorate.data.fan_out import for_each
 from quorate.data.keys import require_writable
 from quorate.data.session import Failed, Session
 from quorate.data.tables import limits, writes
-from quorate.data.tables.errors import Mismatch, TableError, invalid
+from quorate.data.tables.errors import IndexMismatch, Mismatch, TableError, invalid
 from quorate.data.tables.table import KEY_MISMATCH, Table
 from quorate.data.tables.values import SEVERAL_TYPES, Item, checked_item
 
 T = TypeVar("T")
 R = TypeVar("R")
 
-_DUPLICATES: Final = "Provided list of item keys contains duplicates"
+DUPLICATES: Final = "Provided list of item keys contains duplicates"
 _NAMED: Final = structure(TableName=TABLE_NAME)
 _NOT_EMPTY: Final = "have length greater than or equal to 1"
 _NAME_RULES: Final = (
@@ -73,10 +73,10 @@ def _bad_map(quoted: str, part: str, *rules: str) -> TableError:
     return violations(f"Value '{quoted}' at 'requestItems' failed to satisfy constraint: {rule}")
 
 
-async def _try_each(
+async def try_each(
     call: Call, parts: Sequence[T], run: Callable[[Session, T], sessions.Operation[R]]
 ) -> list[R | Exception]:
-    """Run all parts, and return the result or error of each. Raises if all have failed, or if an outcome is unknown."""
+    """Run all parts, and return the result or error of each. Raises if an outcome is unknown."""
 
     async def attempt(part: T) -> R | Exception:
         session = call.session.fork()
@@ -86,17 +86,22 @@ async def _try_each(
             return Failed(Failure("unknown", str(error))) if session.has_written else error
 
     results = await for_each(call.session, parts, attempt)
-    failures = [result for result in results if isinstance(result, Exception)]
-    unknown = [error for error in failures if isinstance(error, Failed) and error.failure.kind == "unknown"]
-    if unknown or len(failures) == len(results):
-        raise (unknown or failures)[0]
+    for result in results:
+        if isinstance(result, Failed) and result.failure.kind == "unknown":
+            raise result
+    return results
+
+
+def _unless_all_failed(results: list[R | Exception]) -> list[R | Exception]:
+    if isinstance(results[0], Exception) and all(isinstance(result, Exception) for result in results):
+        raise results[0]
     return results
 
 
 async def batch_get_item(call: Call, request: Document) -> Document:
     parts = request["RequestItems"]
     gets = await _checked_gets(call, parts)
-    results = await _try_each(call, gets, _BatchReply().read)
+    results = _unless_all_failed(await try_each(call, gets, _BatchReply().read))
     responses: dict[str, list[Raw]] = {label: [] for label in parts}
     unprocessed: Document = {}
     meter = Meter(request)
@@ -148,7 +153,7 @@ async def _checked_gets(call: Call, parts: Document) -> list[_Get]:
         name = _table_name(label, partial(shown, parts))
         keys, clauses = [checked_item(key) for key in part["Keys"]], clauses_of(part)
         if any(key in keys[:at] for at, key in enumerate(keys)):
-            raise invalid(_DUPLICATES)
+            raise invalid(DUPLICATES)
         table = await call.readable(name)
         for key in keys:
             table.check_key(key)
@@ -168,15 +173,15 @@ async def batch_write_item(call: Call, request: Document) -> Document:
         raise invalid("Too many items requested for the BatchWriteItem call")
     checked = [await _checked_entry(call, _table_name(label, quoted), entry) for label, entry in entries]
     if len({write.key for write in checked}) < len(checked):
-        raise invalid(_DUPLICATES)
+        raise invalid(DUPLICATES)
     # Unprocessed items are retried, which a read-only table would refuse for ever.
     require_writable(call.session.store, [write.key for write in checked])
     meter = Meter(request)
-    results = await _try_each(
+    results = await try_each(
         call, checked, lambda session, one: writes.write_one(session, call.catalog, one, meter.is_wanted)
     )
     unprocessed: Document = {}
-    for (label, entry), write, result in zip(entries, checked, results, strict=True):
+    for (label, entry), write, result in zip(entries, checked, _unless_all_failed(results), strict=True):
         if isinstance(result, Exception):
             unprocessed.setdefault(label, []).append(entry)
         else:
@@ -199,7 +204,7 @@ async def _checked_entry(call: Call, name: str, entry: Document) -> writes.Write
         kind = writes.PUT if member == "PutRequest" else writes.DELETE_ITEM
         return await checked_write(call, parsed_write(kind, {"TableName": name, **request}))
     except Mismatch as error:
-        raise error if "Index Key" in str(error) else invalid(KEY_MISMATCH) from None
+        raise error if isinstance(error, IndexMismatch) else invalid(KEY_MISMATCH) from None
 
 
 _GETS: Final = structure("Keys", Keys=list_of(ATTRIBUTES), ConsistentRead=FLAG, **PROJECTION)

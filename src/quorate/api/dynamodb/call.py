@@ -30,6 +30,10 @@ ATTRIBUTES: Final = Shape(dict)
 """An item, a key or a value. `data.tables.values` validates its content."""
 
 
+class ReadResult(Document):
+    """The reply to PartiQL statements that have only read. The operation's name does not show that."""
+
+
 class Call(NamedTuple):
     session: Session
     catalog: Catalog

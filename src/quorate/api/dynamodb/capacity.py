@@ -40,6 +40,10 @@ class Meter:
         if self.is_wanted:
             self.read(table, item_size(item), consistent)
 
+    def include(self, table: Table) -> None:
+        """List the table in the result even if nothing is read from it."""
+        self._add(table, None, 0)
+
     def write(self, table: Table, written: Written) -> None:
         if not self.is_wanted:
             return
@@ -75,6 +79,22 @@ class Meter:
 
     def _amount(self, units: float) -> Document:
         return {"CapacityUnits": units, f"{self._kind}CapacityUnits": units}
+
+
+def summed(consumed: Iterable[Document]) -> list[Document]:
+    """Add up several `ConsumedCapacity` documents, with one result for each table."""
+
+    def add(total: Document, more: Document) -> None:
+        for name, value in more.items():
+            if isinstance(value, dict):
+                add(total.setdefault(name, {}), value)
+            else:
+                total[name] = value if isinstance(value, str) else total.get(name, 0) + value
+
+    totals: Document = {}
+    for one in consumed:
+        add(totals, {one["TableName"]: one})
+    return list(totals.values())
 
 
 def _write_units(item: Item | None) -> int:

@@ -43,6 +43,8 @@ class Clauses(NamedTuple):
     projection: Sequence[Path] = ()
     """The paths to return. If it is empty, all attributes are returned."""
     keys: dict[str, KeyCondition] | None = None
+    is_flat: bool = False
+    """True if nested paths are returned as top-level attributes, as in PartiQL."""
 
 
 _NONE: Final = Clauses()

@@ -23,7 +23,7 @@ from quorate.data.tables.values import ITEM_TOO_LARGE, TOO_DEEP, checked_in_step
 
 _NAMED_FIRST: Final = ("CreateTable", "UpdateTable", "DeleteTable", "DescribeTable")
 """These operations have a special error message for a missing `TableName`."""
-_WITH_MANY_ITEMS: Final = ("BatchWriteItem", "TransactWriteItems")
+_WITH_MANY_ITEMS: Final = ("BatchWriteItem", "TransactWriteItems", "BatchExecuteStatement", "ExecuteTransaction")
 _SINGLE_BYTES_MAX: Final = 4 * MIB
 """The limit on the JSON of one item, and of a request for one item. It bounds the time of one decoding step."""
 _PART_BYTES: Final = 256 * KIB

@@ -20,7 +20,7 @@ from aiohttp import web
 from multidict import CIMultiDict, MultiMapping
 
 from quorate.api.dynamodb import service
-from quorate.api.dynamodb.call import NO_BODY, Call
+from quorate.api.dynamodb.call import NO_BODY, Call, ReadResult
 from quorate.api.dynamodb.compression import NOT_DECOMPRESSED, decompressed
 from quorate.api.dynamodb.reservation import Reservation
 from quorate.api.dynamodb.retries import Retries
@@ -217,7 +217,7 @@ class Endpoint:
         connection.release()
         if len(body) <= CLIENT_UNCOUNTED_BYTES or connection.hold(len(body)):
             return status, body
-        if not target.endswith(_READS):
+        if not target.endswith(_READS) and type(reply.document) is not ReadResult:
             connection.give_way()
         self._server.store.count("dynamodb_refusals")
         return _THROTTLED.status, encode(_THROTTLED.document)

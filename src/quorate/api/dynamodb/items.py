@@ -15,9 +15,9 @@ from quorate.api.dynamodb.shapes import Shape, one_of, structure, violations
 from quorate.data.session import Session
 from quorate.data.tables import completions, writes
 from quorate.data.tables.errors import TableError, invalid, invalid_parameter
-from quorate.data.tables.expressions.evaluation import project
+from quorate.data.tables.expressions.evaluation import holds_in_steps, project, project_flat
 from quorate.data.tables.expressions.syntax import Constant
-from quorate.data.tables.expressions.updates import WRONG_TYPE
+from quorate.data.tables.expressions.updates import WrongOperandType
 from quorate.data.tables.limits import LONG_JSON_BYTES
 from quorate.data.tables.storage import ITEMS, decoded, encode, json_bytes, load, wait_to_decode
 from quorate.data.tables.table import check_size
@@ -29,26 +29,29 @@ _REPORTS: Final = frozenset(("ReturnValues", *CAPACITY, *METRICS))
 
 
 def projected(item: Item, clauses: Clauses) -> Item:
-    return project(item, clauses.projection) if clauses.projection else item
+    return (project_flat if clauses.is_flat else project)(item, clauses.projection) if clauses.projection else item
 
 
 class Read(NamedTuple):
     """An item that was read for a batch or transaction."""
 
     shown: msgspec.Raw | None
-    """The projected item as JSON, which takes far less memory than the decoded item. It is None if there is no item."""
+    """The projected item as JSON, which takes far less memory than the decoded item. It is None if there is no item,
+    or if a filter has excluded it."""
     size: int
     """The size of the whole item, for limits and billing."""
 
 
 async def read_item(session: Session, found: GetResult, clauses: Clauses) -> Read:
-    """Decode and project a stored item. Raises `Failed` if the node has no memory for a large one."""
+    """Decode, filter and project a stored item. Raises `Failed` if the node has no memory for a large one."""
     is_large = json_bytes(found) > LONG_JSON_BYTES
     if is_large:
         await wait_to_decode(session, found)
     item = decoded(found, ITEMS)
     if item is None:
         return Read(None, 0)
+    if clauses.condition and not await session.database.long_steps.run(holds_in_steps(clauses.condition, item)):
+        return Read(None, item_size(item))
     shown = encode(projected(item, clauses))
     if is_large:
         session.reserve(len(shown))
@@ -75,6 +78,7 @@ class Parsed(NamedTuple):
     request: Document
     item: Item
     clauses: Clauses
+    is_insert: bool = False
 
 
 def parsed_write(kind: int, request: Document) -> Parsed:
@@ -87,7 +91,7 @@ def parsed_write(kind: int, request: Document) -> Parsed:
 
 async def checked_write(call: Call, parsed: Parsed) -> Write:
     """Validate a write against its table's schema and the user's rights. Raises `TableError`."""
-    kind, request, item, clauses = parsed
+    kind, request, item, clauses, is_insert = parsed
     if kind == PUT:
         check_size(item)
     table = await (call.readable if kind == CHECK else call.writable)(request["TableName"])
@@ -103,7 +107,7 @@ async def checked_write(call: Call, parsed: Parsed) -> Write:
     reports_item = request.get("ReturnValuesOnConditionCheckFailure") == "ALL_OLD"
     creates = not clauses.actions or any(action.verb in ("SET", "ADD") for action in clauses.actions)
     is_retry = call.attempt is not None and call.attempt.is_retry
-    return Write(table, kind, item, clauses.condition, clauses.actions, reports_item, creates, is_retry)
+    return Write(table, kind, item, clauses.condition, clauses.actions, reports_item, creates, is_retry, is_insert)
 
 
 def _assigned(clauses: Clauses) -> Item:
@@ -123,16 +127,21 @@ async def write_item(kind: int, call: Call, request: Document) -> Document:
         parsed = parsed_write(kind, request)
     except TableError as error:
         raise violations(str(error)) if error.kind == "ValidationException" else error from None
-    write, session, catalog = await checked_write(call, parsed), call.session, call.catalog
     try:
-        if call.attempt is not None and write.actions and completions.are_needed(write):
-            return await completions.update_once(session, catalog, write, call.attempt, partial(_reply, request, write))
-        needs_old = wanted != "NONE" or request.get("ReturnConsumedCapacity", "NONE") != "NONE"
-        return _reply(request, write, await writes.write_one(session, catalog, write, needs_old))
-    except TableError as error:
-        if "AttributeUpdates" in request and str(error) == WRONG_TYPE:
+        return await apply_write(call, parsed)
+    except WrongOperandType:
+        if "AttributeUpdates" in request:
             raise invalid("Type mismatch for attribute to update") from None
         raise
+
+
+async def apply_write(call: Call, parsed: Parsed) -> Document:
+    """Validate and apply one write, and return a reply like that of UpdateItem."""
+    write, request, session, catalog = await checked_write(call, parsed), parsed.request, call.session, call.catalog
+    if call.attempt is not None and write.actions and completions.are_needed(write):
+        return await completions.update_once(session, catalog, write, call.attempt, partial(_reply, request, write))
+    needs_old = request.get("ReturnValues", "NONE") != "NONE" or request.get("ReturnConsumedCapacity", "NONE") != "NONE"
+    return _reply(request, write, await writes.write_one(session, catalog, write, needs_old))
 
 
 def _reply(request: Document, write: Write, written: Written) -> Document:

@@ -11,6 +11,7 @@ from quorate.api.dynamodb.capacity import CAPACITY, Meter
 from quorate.api.dynamodb.clauses import PLACEHOLDERS, PROJECTION, Clauses, clauses_of
 from quorate.api.dynamodb.items import projected
 from quorate.api.dynamodb.shapes import Shape, one_of, structure, unquoted_violation, violations
+from quorate.base.failure import Code
 from quorate.base.steps import Divided
 from quorate.data.session import Failed
 from quorate.data.tables import indexes, limits, reads
@@ -20,7 +21,6 @@ from quorate.data.tables.expressions.syntax import Path
 from quorate.data.tables.key_ranges import KeyRange, range_of
 from quorate.data.tables.table import KEY_MISMATCH, Index, Table
 from quorate.data.tables.values import Item, Value, checked_item
-from quorate.node.store import OTHER_SEGMENT
 
 _BAD_START: Final = "The provided starting key is invalid"
 _SEGMENTS_MAX: Final = 1_000_000
@@ -109,7 +109,7 @@ async def scan(call: Call, request: Document) -> Document:
     try:
         page = await scan_page(call, table, index, start, limit_of(request), (segment, total))
     except Failed as error:
-        if error.failure.message != OTHER_SEGMENT:
+        if error.failure.code is not Code.OTHER_SEGMENT:
             raise
         advice = f"Please use ExclusiveStartKey with correct Segment. TotalSegments: {total} Segment: {segment}"
         raise invalid(f"{_BAD_START}: Invalid ExclusiveStartKey. {advice}") from None

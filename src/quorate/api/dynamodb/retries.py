@@ -14,6 +14,7 @@ from typing import Final
 
 from xxhash import xxh3_128_digest
 
+from quorate.api.dynamodb.call import ReadResult
 from quorate.api.dynamodb.service import Reply
 from quorate.base import steps
 from quorate.base.limits import MIB
@@ -32,6 +33,9 @@ _WRITES: Final = (
     ".DeleteItem",
     ".BatchWriteItem",
     ".TransactWriteItems",
+    ".ExecuteStatement",
+    ".BatchExecuteStatement",
+    ".ExecuteTransaction",
     ".CreateTable",
     ".DeleteTable",
 )
@@ -80,11 +84,9 @@ class Retries:
         self._running[key] = entry
         reply = await run(attempt)
         del self._running[key]
-        # An update with an unknown outcome and no completion record must not run again, so its retries get the same
-        # 500.
-        if reply.status == 200 or (
-            reply.status == 500 and target.endswith(".UpdateItem") and not attempt.has_completion
-        ):
+        # An update that may be done and has no completion record must not run again, so its retries get the same 500.
+        is_in_doubt = reply.status == 500 and target.endswith(".UpdateItem") and not attempt.has_completion
+        if is_in_doubt or (reply.status == 200 and type(reply.document) is not ReadResult):
             entry.reply = reply
             entry.size += _DECODED_FACTOR * len(encode(reply.document))
             self._keep(key, entry)

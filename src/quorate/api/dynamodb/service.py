@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from quorate.api.dynamodb import batches, items, queries, streams, tables, transactions
+from quorate.api.dynamodb import batches, items, queries, statements, streams, tables, transactions
 from quorate.api.dynamodb.call import Call, Document, Operation
 from quorate.api.dynamodb.decoding import large_request, small_request
 from quorate.api.dynamodb.definitions import ALTERNATIVES
@@ -16,7 +16,7 @@ from quorate.data.tables.limits import LONG_JSON_BYTES
 OPERATIONS: Final[dict[str, Operation]] = {
     **{
         f"DynamoDB_20120810.{name}": operation
-        for module in (items, batches, queries, transactions, tables)
+        for module in (items, batches, queries, statements, transactions, tables)
         for name, operation in module.OPERATIONS.items()
     },
     **{f"DynamoDBStreams_20120810.{name}": operation for name, operation in streams.OPERATIONS.items()},

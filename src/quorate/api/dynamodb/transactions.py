@@ -10,7 +10,7 @@ import msgspec
 
 from quorate.api.dynamodb.call import ATTRIBUTES, TABLE_NAME, TEXT, Call, Document, Operation
 from quorate.api.dynamodb.capacity import CAPACITY, METRICS, Meter, collection_metrics
-from quorate.api.dynamodb.clauses import NAMES, clauses_of
+from quorate.api.dynamodb.clauses import NAMES, Clauses, clauses_of
 from quorate.api.dynamodb.items import CONDITION, Parsed, checked_write, parsed_write, read_item
 from quorate.api.dynamodb.shapes import Shape, list_of, structure
 from quorate.data.keys import Key
@@ -37,11 +37,16 @@ _NO_ATTRIBUTES: Final = msgspec.Raw(b"{}")
 
 async def transact_write_items(call: Call, request: Document) -> Document:
     parsed = [await _parsed_entry(call, entry) for entry in request["TransactItems"]]
-    checked = _without_mismatches([await _checked_entry(call, entry) for entry in parsed])
+    return await write_together(call, request, request["TransactItems"], parsed)
+
+
+async def write_together(call: Call, request: Document, entries: list[Document], parsed: list[Parsed]) -> Document:
+    """Apply writes as one transaction. `entries` are the same writes as they were sent, which the token must match."""
+    checked = without_mismatches([await _checked_entry(call, entry) for entry in parsed])
     _check_distinct([write.key for write in checked])
     if (size := sum(map(_size_of, checked))) > limits.TRANSACTION_BYTES_MAX:
         raise invalid(f"Transaction payload size cannot exceed 4MB. Payload Size: {size}")
-    token = _token_of(call, request)
+    token = _token_of(call, request, entries)
     if token is not None:
         await call.catalog.prepare_bucket(call.session, TOKEN_BUCKET)
     results = await writes.write_all(call.session, call.catalog, checked, token)
@@ -79,17 +84,17 @@ def _size_of(write: Write) -> int:
     return item_size(write.item) + sum(map(value_size, values))
 
 
-def _token_of(call: Call, request: Document) -> Token | None:
+def _token_of(call: Call, request: Document, entries: list[Document]) -> Token | None:
     attempt = call.attempt
     if "ClientRequestToken" in request:
-        digest = hashlib.sha256(msgspec.json.encode(request["TransactItems"], order="sorted")).hexdigest()
+        digest = hashlib.sha256(msgspec.json.encode(entries, order="sorted")).hexdigest()
         return Token(f"{call.session.account.name}/{request['ClientRequestToken']}".encode(), digest, attempt)
     if attempt is not None:
         return Token(attempt.request_id.encode(), "", attempt)
     return None
 
 
-def _without_mismatches(results: Sequence[T | Mismatch]) -> list[T]:
+def without_mismatches(results: Sequence[T | Mismatch]) -> list[T]:
     valid = [result for result in results if not isinstance(result, Mismatch)]
     if len(valid) < len(results):
         # DynamoDB reports only the first one.
@@ -106,12 +111,17 @@ def _check_distinct(keys: Sequence[Key]) -> None:
 async def transact_get_items(call: Call, request: Document) -> Document:
     gets = [entry["Get"] for entry in request["TransactItems"]]
     clauses = [clauses_of(get) for get in gets]
-    checked = _without_mismatches([await _checked_get(call, get) for get in gets])
-    keys = [table.key_of(key) for table, key in checked]
+    checked = without_mismatches([await _checked_get(call, get) for get in gets])
+    return await read_together(call, request, [(*one, its) for one, its in zip(checked, clauses, strict=True)])
+
+
+async def read_together(call: Call, request: Document, gets: Sequence[tuple[Table, Item, Clauses]]) -> Document:
+    """Read the items with these keys as one transaction."""
+    keys = [table.key_of(key) for table, key, _ in gets]
     _check_distinct(keys)
     meter, size, responses = Meter(request, "Read"), 0, []
-    for (table, _), found, one in zip(checked, await reads.snapshot(call.session, keys), clauses, strict=True):
-        read = await read_item(call.session, found, one)
+    for (table, _, clauses), found in zip(gets, await reads.snapshot(call.session, keys), strict=True):
+        read = await read_item(call.session, found, clauses)
         size += read.size
         if size > limits.TRANSACTION_BYTES_MAX:
             raise invalid(writes.TRANSACTION_TOO_LARGE)

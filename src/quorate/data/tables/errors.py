@@ -32,6 +32,10 @@ class Mismatch(TableError):
         super().__init__("ValidationException", message)
 
 
+class IndexMismatch(Mismatch):
+    """An attribute that is the key of an index has the wrong type."""
+
+
 def invalid(message: str) -> TableError:
     return TableError("ValidationException", message)
 

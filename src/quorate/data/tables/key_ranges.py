@@ -54,7 +54,7 @@ def key_conditions(expression: Node) -> dict[str, KeyCondition]:
         if call.name == "AND":
             waiting += reversed(call.operands)
             continue
-        name, condition = _key_condition(call)
+        name, condition = key_condition(call)
         if found.setdefault(name, condition) is not condition:
             raise invalid(
                 "Invalid KeyConditionExpression: KeyConditionExpressions must only contain one condition per key"
@@ -62,7 +62,8 @@ def key_conditions(expression: Node) -> dict[str, KeyCondition]:
     return found
 
 
-def _key_condition(call: Call) -> tuple[str, KeyCondition]:
+def key_condition(call: Call) -> tuple[str, KeyCondition]:
+    """The attribute that one comparison bounds, and the bound. Raises `TableError` if it is no such comparison."""
     operator, operands = call.name, call.operands
     if operator not in (*_MIRRORED, "BETWEEN", "begins_with"):
         raise invalid(f"Invalid operator used in KeyConditionExpression: {operator}")

@@ -22,7 +22,7 @@ from xxhash import xxh3_64_hexdigest, xxh3_128_hexdigest
 
 from quorate.base.limits import BUCKET_NAME_BYTES_MAX
 from quorate.data.tables import limits
-from quorate.data.tables.errors import INVALID_PARAMETER, Mismatch, invalid, invalid_parameter
+from quorate.data.tables.errors import INVALID_PARAMETER, IndexMismatch, Mismatch, invalid, invalid_parameter
 from quorate.data.tables.values import ITEM_TOO_LARGE, Item, Value, item_size, kind_of, value_size
 from quorate.node.buckets.table_names import BUCKET_PREFIX
 from quorate.node.indexes.item_keys import ordered
@@ -230,7 +230,7 @@ def _check_index_key(index: Index, attribute: Attribute, value: Value, by_update
     name, kind = attribute
     if kind not in value:
         types = f"Expected: {kind} Actual: {kind_of(value)}"
-        raise Mismatch(f"{INVALID_PARAMETER}Type mismatch for Index Key {name} {types} IndexName: {index.name}")
+        raise IndexMismatch(f"{INVALID_PARAMETER}Type mismatch for Index Key {name} {types} IndexName: {index.name}")
     size = value_size(value)
     if not size and by_update:
         attempt = "The update expression attempted to update a secondary index key to a value that is not supported."

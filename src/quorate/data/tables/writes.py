@@ -29,6 +29,12 @@ from quorate.node.users.users import EVERYTHING
 PUT, UPDATE, DELETE_ITEM, CHECK, EXPIRE = range(5)
 CONDITION_FAILED: Final = "ConditionalCheckFailedException"
 TRANSACTION_TOO_LARGE: Final = "Transaction request cannot be larger than 4 MB"
+DUPLICATE_ITEM: Final = "DuplicateItemException"
+_REASON_CODES: Final = {
+    CONDITION_FAILED: "ConditionalCheckFailed",
+    DUPLICATE_ITEM: "DuplicateItem",
+    "ResourceNotFoundException": "ResourceNotFound",
+}
 _ATTEMPTS: Final = 3
 _ITEMS_THAT_FIT: Final = limits.TRANSACTION_BYTES_MAX // limits.ITEM_BYTES_MAX
 """A transaction with at most this many items is always within its size limit, so its items need not be measured."""
@@ -49,6 +55,8 @@ class Write(NamedTuple):
     """True if an update creates the item when it is absent."""
     is_retry: bool = False
     """True if an earlier attempt may have been applied."""
+    is_insert: bool = False
+    """True for PartiQL's `INSERT`, which reports its failed condition as a duplicate item."""
 
     @property
     def key(self) -> Key:
@@ -79,7 +87,7 @@ class Cancelled(TableError):
     """A transaction has written nothing. `errors` has the reason for each of its items, or None."""
 
     def __init__(self, errors: Sequence[TableError | None]) -> None:
-        reasons = [_reason(error) for error in errors]
+        reasons = [reason_of(error) for error in errors]
         codes = ", ".join([reason["Code"] for reason in reasons])
         message = f"Transaction cancelled, please refer cancellation reasons for specific reasons [{codes}]"
         super().__init__("TransactionCanceledException", message, CancellationReasons=reasons)
@@ -91,11 +99,11 @@ class _OldDescription(TableError):
         super().__init__("", "")
 
 
-def _reason(error: TableError | None) -> dict[str, Any]:
+def reason_of(error: TableError | None) -> dict[str, Any]:
+    """The outcome of one item, as a transaction or a batch of statements reports it."""
     if error is None:
         return {"Code": "None"}
-    code = "ConditionalCheckFailed" if error.kind == CONDITION_FAILED else "ValidationError"
-    return {"Code": code, "Message": str(error), **error.fields}
+    return {"Code": _REASON_CODES.get(error.kind, "ValidationError"), "Message": str(error), **error.fields}
 
 
 async def write_one(session: Session, catalog: Catalog, write: Write, needs_old: bool) -> Written:
@@ -289,6 +297,8 @@ def _after(write: Write, old: Item | None, is_met: bool) -> Item | None:
     """The item after the write, or None if it is absent. Raises `TableError` unless the write's condition `is_met`."""
     if not is_met:
         fields = {"Item": old} if write.reports_item and old else {}
+        if write.is_insert:
+            raise TableError(DUPLICATE_ITEM, "Duplicate primary key exists in table", **fields)
         raise TableError(CONDITION_FAILED, "The conditional request failed", **fields)
     if write.kind != UPDATE:
         return write.item if write.kind == PUT else old if write.kind == CHECK else None

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import random
+import re
 
 import pytest
 
 from quorate.api.dynamodb.service import OPERATIONS
-from tests.unit.random_requests import FORMS, VALUES, expression, sample
+from quorate.data.tables.storage import encode
+from tests.unit.random_requests import FORMS, JUNK, NOISE, VALUES, expression, sample
 from tests.unit.table_cluster import TABLE, TableCluster, index, item
 
 
@@ -26,6 +28,43 @@ def test_expressions(shared: TableCluster, rounds: int = 600) -> None:
         shared.until(replies.__len__)
         statuses.append(replies[0].status)
     assert set(statuses) == {200, 400}
+
+
+STATEMENTS = [
+    "SELECT a, l[0], m.a FROM things WHERE pk IN ['k', ?] AND NOT (a BETWEEN 1 AND 2 OR size(l) > ?) ORDER BY pk DESC",
+    "SELECT * FROM \"things\".\"by_g\" WHERE g = ? AND begins_with(pk, 'k') AND m['a'] IS NOT MISSING;",
+    "INSERT INTO things VALUE {'pk': ?, 'l': [1, -2.5e3, {'a': <<'x', 'y'>>}], 'g': 'g', 'b': TRUE, 'n': NULL}",
+    "UPDATE things SET a = (a + ?), l = list_append(l, [?]) SET s = set_add(s, <<1>>) REMOVE m.a WHERE pk = 'k'",
+    "DELETE FROM things WHERE pk = ? AND contains(l, 1) AND a <> 2 RETURNING ALL OLD * -- comment",
+    "EXISTS(SELECT * FROM things WHERE pk = 'k' AND attribute_type(a, 'N'))",
+]
+WORDS = [word for text in STATEMENTS for word in re.findall(r"\w+|'\w+'|<<|>>|\S", text)]
+
+
+@pytest.mark.parametrize("rounds", [400, pytest.param(20_000, marks=pytest.mark.slow)])
+@pytest.mark.extended
+def test_statements(rounds: int) -> None:
+    """Valid statements, with a few words replaced, removed or repeated."""
+    cluster, chance, statuses = TableCluster(1), random.Random(rounds), set()
+    cluster.create({"pk": "S", "g": "S"}, GlobalSecondaryIndexes=[index("by_g", "g")])
+    for number in range(rounds):
+        if number % 10 == 0:
+            cluster.ask("PutItem", Item=item(pk="k", g="k", a=1, l=[1, [2]], m={"a": {"a"}}))
+        words = re.findall(r"""-?[\d.]*\d(?:e\d)?|\w+|'\w+'|"\w+"|<<|>>|<>|--|\S""", chance.choice(STATEMENTS))
+        for _ in range(chance.choice([0, 1, 1, 2, 5])):
+            at = chance.randrange(len(words))
+            words[at] = " ".join([chance.choice([*WORDS, *NOISE, '""', "''", "/*"])] * chance.choice([1, 1, 1, 2, 500]))
+        text = " ".join(words)
+        parameters = chance.choices([*VALUES.values(), *[{"S": "k"}] * 8, chance.choice(JUNK)], k=text.count("?"))
+        entry = {"Statement": text, "Parameters": parameters or None}
+        request = {**entry, "Limit": 1, "Statements": [entry], "TransactStatements": [entry]}
+        replies = cluster.send(
+            chance.choice(["ExecuteStatement", "BatchExecuteStatement", "ExecuteTransaction"]), request
+        )
+        cluster.until(replies.__len__)
+        statuses.add(replies[0].status)
+        encode(replies[0].document)
+    assert statuses == {200, 400}
 
 
 def test_parameters(rounds: int = 1_500) -> None:

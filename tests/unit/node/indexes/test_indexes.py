@@ -153,8 +153,8 @@ def test_a_hash_that_is_too_large_to_send_does_not_end_a_query(monkeypatch: pyte
     create(cluster)
     call(cluster, "HSET", "b:large", "n", 1, *[part for field in range(20) for part in (field, "x")])
     put(cluster, "small", 2)
-    _, (large, small) = call(cluster, "KV.QUERY", "b", "n", "FROM", 0, "VALUES")
-    assert (large[0], large[-1], small[0], len(small[-1])) == (b"large", [], b"small", 1)
+    _, found = call(cluster, "KV.QUERY", "b", "n", "FROM", 0, "VALUES")
+    assert [(key, len(siblings)) for key, (_, siblings) in found] == [(b"large", 0), (b"small", 1)]
 
 
 def test_a_field_of_a_paged_hash_is_indexed() -> None:

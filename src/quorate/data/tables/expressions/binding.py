@@ -10,7 +10,7 @@ from quorate.data.tables import limits
 from quorate.data.tables.errors import TableError, invalid
 from quorate.data.tables.expressions import syntax
 from quorate.data.tables.expressions.reserved_words import RESERVED_WORDS
-from quorate.data.tables.expressions.syntax import Action, BadExpression, Call, Constant, Node, Path, Placeholder
+from quorate.data.tables.expressions.syntax import Action, BadExpression, Call, Constant, Node, Path
 from quorate.data.tables.values import (
     SCALARS,
     SETS,
@@ -123,7 +123,8 @@ class Bindings:
             if node.name in _PREDICATES and node.name in functions:
                 raise _misused(node.name)
             return self._call(node, functions)
-        assert isinstance(node, Placeholder), "a tree is bound once"
+        if isinstance(node, Constant):
+            return node
         if node.name not in self._values:
             undefined = "An expression attribute value used in expression is not defined"
             raise BadExpression(f"{undefined}; attribute value: {node.name}")
@@ -165,6 +166,22 @@ class Bindings:
             raise BadExpression(f"{undefined}; attribute name: {name}")
         self._used[name] = None
         return self._names[name]
+
+
+class Literals(Bindings):
+    """Validates the trees of a PartiQL statement, which have no placeholders and no reserved words."""
+
+    def __init__(self) -> None:
+        super().__init__(None, None)
+
+    def check(self, condition: Node | None, actions: Sequence[Action]) -> None:
+        """Raises `BadExpression`."""
+        if condition is not None:
+            self._condition(condition)
+        self._update(actions)
+
+    def _name(self, name: str) -> str:
+        return name
 
 
 def _named(parameter: str, bind: Callable[[], T]) -> T:

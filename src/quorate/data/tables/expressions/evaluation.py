@@ -137,6 +137,19 @@ def project(item: Item, paths: Sequence[Path]) -> Item:
     return {name: _grown(branch) for name, branch in tree.items()}
 
 
+def project_flat(item: Item, paths: Sequence[Path]) -> Item:
+    """The values at these paths, each as a top-level attribute. PartiQL selects in this way."""
+    return {flat_name(path): value for path in paths if (value := find(item, path.parts)) is not None}
+
+
+def flat_name(path: Path) -> str:
+    """The last name in a path, with any list indexes that follow it: `b[0]` for `a.b[0]`."""
+    name = ""
+    for part in path.parts:
+        name = part if isinstance(part, str) else f"{name}[{part}]"
+    return name
+
+
 def _grown(branch: Constant | dict[Any, Any]) -> Value:
     if isinstance(branch, Constant):
         return branch.value

@@ -7,15 +7,21 @@ from copy import copy
 from typing import Any, Final
 
 from quorate.data.tables import numbers
-from quorate.data.tables.errors import invalid
+from quorate.data.tables.errors import TableError, invalid
 from quorate.data.tables.expressions.evaluation import find
 from quorate.data.tables.expressions.syntax import Action, Call, Constant, Node, Path
 from quorate.data.tables.limits import ITEM_BYTES_MAX, NESTING_MAX
 from quorate.data.tables.values import TOO_DEEP, Item, Value, depth_of, kind_of, set_of, value_size
 
-WRONG_TYPE: Final = "An operand in the update expression has an incorrect data type"
 TOO_LARGE: Final = "Item size to update has exceeded the maximum allowed size"
 _BAD_PATH: Final = "The document path provided in the update expression is invalid for update"
+
+
+class WrongOperandType(TableError):
+    """An update has applied an operator to a stored value of another type."""
+
+    def __init__(self) -> None:
+        super().__init__("ValidationException", "An operand in the update expression has an incorrect data type")
 
 
 def updated(item: Item, actions: Sequence[Action]) -> Item:
@@ -73,7 +79,7 @@ def _result(action: Action, before: Value | None, item: Item) -> Value | None:
         return operand if action.verb == "ADD" else None
     kind = kind_of(operand)
     if kind not in before:
-        raise invalid(WRONG_TYPE)
+        raise WrongOperandType
     if kind == "N":
         return {kind: numbers.add(before[kind], operand[kind])}
     if kind == "L":  # Only `AttributeUpdates` adds to lists.
@@ -101,7 +107,7 @@ def _evaluate(node: Node, item: Item) -> Value:
     left, right = _evaluate(first, item), _evaluate(second, item)
     kind = "L" if node.name == "list_append" else "N"
     if kind not in left or kind not in right:
-        raise invalid(WRONG_TYPE)
+        raise WrongOperandType
     if kind == "N":
         return {kind: (numbers.add if node.name == "+" else numbers.subtract)(left[kind], right[kind])}
     if len(left[kind]) + len(right[kind]) > ITEM_BYTES_MAX:

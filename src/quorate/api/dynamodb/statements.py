@@ -1,0 +1,278 @@
+"""ExecuteStatement, BatchExecuteStatement and ExecuteTransaction, which run PartiQL.
+
+A statement is translated into the same writes, queries and scans as the other operations use, so it has their limits,
+rights, stream records and retries.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+from xxhash import xxh3_64_digest
+
+from quorate.api.dynamodb import batches, items, queries, transactions
+from quorate.api.dynamodb.call import (
+    ATTRIBUTES,
+    FLAG,
+    NAME,
+    POSITIVE,
+    TABLE_NAME,
+    Call,
+    Document,
+    Operation,
+    ReadResult,
+)
+from quorate.api.dynamodb.capacity import CAPACITY, Meter, summed
+from quorate.api.dynamodb.clauses import Clauses
+from quorate.api.dynamodb.shapes import Shape, checked_request, list_of, one_of, structure
+from quorate.base.errors import CallerError, Forbidden
+from quorate.data.session import Failed, Session
+from quorate.data.tables import indexes, limits, statement_keys, writes
+from quorate.data.tables.errors import Mismatch, TableError, invalid
+from quorate.data.tables.expressions import syntax
+from quorate.data.tables.expressions.partiql import Statement, parse_statement
+from quorate.data.tables.storage import encode
+from quorate.data.tables.table import Index, Table, check_size
+from quorate.data.tables.values import TOO_DEEP, Item, checked_item, depth_of
+
+_KINDS: Final = {"UPDATE": writes.UPDATE, "DELETE": writes.DELETE_ITEM, "EXISTS": writes.CHECK}
+_NO_KEY: Final = "Where clause does not contain a mandatory equality on all key attributes"
+_MIXED: Final = "Read and write statements cannot be mixed in one request. Send them separately"
+_BAD_TOKEN: Final = "Given NextToken is not valid. Send it unchanged, with the same statement and parameters"
+_NAMES: Final = structure(TableName=TABLE_NAME, IndexName=NAME)
+_DIGEST_BYTES: Final = 8
+_FAILURE_CODES: Final = {"overloaded": "ThrottlingError", "caller": "ValidationError"}
+
+
+class _Single(NamedTuple):
+    """A statement that names one item."""
+
+    table: Table
+    key: Item
+    clauses: Clauses
+    write: items.Parsed | None = None
+
+
+async def execute_statement(call: Call, request: Document) -> Document:
+    statement = _parsed(request)
+    request["TableName"] = statement.table  # For the audit log.
+    if statement.verb == "SELECT":
+        return ReadResult(await _select(call, request, statement))
+    single = await _single(call, request, statement)
+    assert single.write is not None, "only a SELECT has none"
+    reply = await items.apply_write(call, single.write)
+    attributes = reply.get("Attributes")
+    return {"Items": [attributes] if attributes else [], **_capacity_in(reply)}
+
+
+def _parsed(request: Document, in_transaction: bool = False) -> Statement:
+    statement = parse_statement(request["Statement"], request.get("Parameters", ()))
+    if statement.verb == "EXISTS" and not in_transaction:
+        raise invalid("EXISTS can only be used in ExecuteTransaction write requests.")
+    if statement.returning != "NONE" and in_transaction:
+        raise invalid("RETURNING clause is not supported in ExecuteTransaction.")
+    names = checked_request(_NAMES, {"TableName": statement.table, "IndexName": statement.index})
+    return statement._replace(table=names["TableName"])
+
+
+def _capacity_in(reply: Document) -> Document:
+    return {name: value for name, value in reply.items() if name == "ConsumedCapacity"}
+
+
+async def _single(call: Call, request: Document, statement: Statement) -> _Single:
+    """Translate a statement that must name a whole primary key. Raises `TableError`."""
+    verb = statement.verb
+    if statement.index is not None:
+        raise invalid("Reads of an index are only supported by ExecuteStatement with SELECT")
+    table = await (call.readable if verb in ("SELECT", "EXISTS") else call.writable)(statement.table)
+    exists = syntax.Call("attribute_exists", (syntax.Path((table.key_schema[0].name,)),))
+    absent = syntax.Call("NOT", (exists,))
+    options = {**request, "TableName": table.name, "ReturnValues": statement.returning}
+    if verb == "INSERT":
+        item, clauses = _inserted_item(table, statement), Clauses(absent)
+        return _Single(table, item, clauses, items.Parsed(writes.PUT, options, item, clauses, is_insert=True))
+    found = statement_keys.single_key(table, statement.where)
+    if found is None:
+        raise invalid(_NO_KEY)
+    key, rest = found
+    if verb == "SELECT":
+        return _Single(table, key, Clauses(rest, projection=statement.projection, is_flat=True))
+    if verb == "DELETE":  # Deleting an absent item succeeds, whatever the condition.
+        clauses = Clauses(rest and syntax.Call("OR", (absent, rest)))
+    else:
+        clauses = Clauses(exists if rest is None else syntax.Call("AND", (exists, rest)), statement.actions)
+    return _Single(table, key, clauses, items.Parsed(_KINDS[verb], options, key, clauses))
+
+
+def _inserted_item(table: Table, statement: Statement) -> Item:
+    value = statement.value or {}
+    if "M" not in value:
+        raise invalid("Unsupported operation: INSERT takes one tuple, such as {'id': 'a', 'total': 1}")
+    item: Item = value["M"]
+    check_size(item)
+    if depth_of(value) - 1 > limits.NESTING_MAX:
+        raise invalid(TOO_DEEP)
+    table.check_item(item)
+    return item
+
+
+async def _read_single(session: Session, request: Document, single: _Single) -> Document:
+    """Read one item, and return a reply like that of GetItem."""
+    read = await items.read_item(session, await session.get(single.table.key_of(single.key)), single.clauses)
+    meter = Meter(request)
+    meter.read(single.table, read.size, request.get("ConsistentRead", False))
+    return ({} if read.shown is None else {"Item": read.shown}) | meter.of_one()
+
+
+async def _select(call: Call, request: Document, statement: Statement) -> Document:
+    clauses, start = Clauses(statement.where, projection=statement.projection, is_flat=True), _start_of(request)
+    named = request if statement.index is None else {**request, "IndexName": statement.index}
+    table, index = await queries.target_of(call, named, clauses, start)
+    descending, reverse = statement_keys.directions((index or table).schema, statement.where, statement.order)
+    if index is None and start is None and statement_keys.single_key(table, statement.where):
+        reply = await _read_single(call.session, request, await _single(call, request, statement))
+        return {"Items": [reply["Item"]] if "Item" in reply else [], **_capacity_in(reply)}
+    parts = statement_keys.queries_of(table, index, statement.where, descending)
+    if parts is not None:
+        queries.check_filter(table, index, clauses)
+        parts = parts if start is None else _remaining(parts, indexes.place_of(table, index, start), reverse)
+    meter, found, size, limit = Meter(request), list[Item](), 0, queries.limit_of(request)
+    meter.include(table)
+    for part in [None] if parts is None else parts:
+        if part is None:
+            page = await queries.scan_page(call, table, index, start, limit)
+        else:
+            page = await queries.query_page(call, table, index, *part, reverse, limit)
+        found += await queries.selected(call, request, clauses, page, table, index, meter)
+        size, limit = size + page.size, limit - len(page.items)
+        if page.full or size >= limits.PAGE_BYTES_MAX:
+            return {"Items": found, **meter.of_one(), **_continuation(request, table, index, page.items[-1])}
+    return {"Items": found, **meter.of_one()}
+
+
+def _remaining(parts: list[statement_keys.Query], start: bytes, reverse: bool) -> list[statement_keys.Query]:
+    """The queries that are left after the item at the place `start`."""
+    for at, part in enumerate(parts):
+        if part.places.contains(start):
+            return [part._replace(places=part.places.after(start, reverse)), *parts[at + 1 :]]
+    raise invalid(_BAD_TOKEN)
+
+
+def _continuation(request: Document, table: Table, index: Index | None, last: Item) -> Document:
+    """`NextToken` holds the last key, and a hash that ties it to its statement."""
+    key = table.key_attributes(last, index)
+    packed = msgspec.msgpack.encode(key)
+    return {"NextToken": b64encode(_digest(request, packed) + packed).decode(), "LastEvaluatedKey": key}
+
+
+def _digest(request: Document, packed_key: bytes) -> bytes:
+    return xxh3_64_digest(encode([request["Statement"], request.get("Parameters")]) + packed_key)
+
+
+def _start_of(request: Document) -> Item | None:
+    """The key in `NextToken`. A client can forge one, so the caller validates it like an `ExclusiveStartKey`."""
+    if "NextToken" not in request:
+        return None
+    try:
+        raw = b64decode(request["NextToken"])
+        if raw[:_DIGEST_BYTES] == _digest(request, raw[_DIGEST_BYTES:]):
+            return checked_item(msgspec.msgpack.decode(raw[_DIGEST_BYTES:], type=dict[str, dict[str, str]]))
+    except ValueError:
+        pass
+    raise invalid(_BAD_TOKEN)
+
+
+async def batch_execute_statement(call: Call, request: Document) -> Document:
+    options = {name: value for name, value in request.items() if name in CAPACITY}
+    entries = [{**entry, **options} for entry in request["Statements"]]
+    responses: list[Document] = [{} for _ in entries]
+    singles: dict[int, _Single] = {}
+    verbs: list[str] = []
+    for at, entry in enumerate(entries):
+        await call.session.database.long_steps.wait()
+        try:
+            statement = _parsed(entry)
+            verbs.append(statement.verb)
+            request["TableName"] = responses[at]["TableName"] = statement.table
+            singles[at] = await _single(call, entry, statement)
+        except CallerError as error:
+            responses[at]["Error"] = _batch_error(error)
+    is_read = _only_reads(verbs)
+    if len({single.table.key_of(single.key) for single in singles.values()}) < len(singles):
+        raise invalid(batches.DUPLICATES)
+
+    async def run(session: Session, at: int) -> Document:
+        write = singles[at].write
+        if write is None:
+            return await _read_single(session, entries[at], singles[at])
+        return await items.apply_write(call._replace(session=session), write)
+
+    consumed = []
+    for at, result in zip(singles, await batches.try_each(call, list(singles), run), strict=True):
+        if isinstance(result, Exception):
+            responses[at]["Error"] = _batch_error(result)
+            continue
+        consumed += _capacity_in(result).values()
+        if (item := result.get("Item", result.get("Attributes"))) is not None:
+            responses[at]["Item"] = item
+    reply = {"Responses": responses, **({"ConsumedCapacity": summed(consumed)} if consumed else {})}
+    return ReadResult(reply) if is_read else reply
+
+
+def _batch_error(error: Exception) -> Document:
+    """The `Error` of one statement in a batch. That statement has written nothing."""
+    if isinstance(error, TableError):
+        return writes.reason_of(error)
+    if isinstance(error, Failed):
+        return {"Code": _FAILURE_CODES.get(error.failure.kind, "InternalServerError"), "Message": error.failure.message}
+    return {"Code": "AccessDenied" if isinstance(error, Forbidden) else "ValidationError", "Message": str(error)}
+
+
+def _only_reads(verbs: Sequence[str]) -> bool:
+    """True if all statements are reads, and False if none is. Raises `TableError` if they are mixed."""
+    if 0 < verbs.count("SELECT") < len(verbs):
+        raise invalid(_MIXED)
+    return "SELECT" in verbs
+
+
+async def execute_transaction(call: Call, request: Document) -> Document:
+    entries, results, verbs = request["TransactStatements"], list[_Single | Mismatch](), []
+    for entry in entries:
+        await call.session.database.long_steps.wait()
+        statement = _parsed(entry, in_transaction=True)
+        verbs.append(statement.verb)
+        request["TableName"] = statement.table
+        try:
+            results.append(await _single(call, entry, statement))
+        except Mismatch as error:
+            results.append(error)
+    is_read, singles = _only_reads(verbs), transactions.without_mismatches(results)
+    if is_read:
+        return ReadResult(await transactions.read_together(call, request, [single[:3] for single in singles]))
+    parsed = [single.write for single in singles if single.write is not None]
+    return {"Responses": [], **await transactions.write_together(call, request, entries, parsed)}
+
+
+_STATEMENT: Final = {
+    "Statement": Shape(str, 1, limits.STATEMENT_CHARACTERS_MAX),
+    "Parameters": list_of(ATTRIBUTES, 1),
+    "ReturnValuesOnConditionCheckFailure": one_of("ALL_OLD", "NONE"),
+}
+_SINGLE: Final = structure(
+    "Statement", **_STATEMENT, **CAPACITY, ConsistentRead=FLAG, NextToken=Shape(str, 1, 32_768), Limit=POSITIVE
+)
+_BATCH: Final = list_of(structure("Statement", **_STATEMENT, ConsistentRead=FLAG), 1, limits.BATCH_WRITES_MAX)
+_TRANSACTION: Final = structure(
+    "TransactStatements",
+    TransactStatements=list_of(structure("Statement", **_STATEMENT), 1, limits.TRANSACTION_ITEMS_MAX),
+    ClientRequestToken=Shape(str, 1, 36),
+    **CAPACITY,
+)
+OPERATIONS: Final = {
+    "ExecuteStatement": Operation(execute_statement, _SINGLE),
+    "BatchExecuteStatement": Operation(batch_execute_statement, structure("Statements", Statements=_BATCH, **CAPACITY)),
+    "ExecuteTransaction": Operation(execute_transaction, _TRANSACTION),
+}

@@ -1,0 +1,344 @@
+"""Parses DynamoDB's subset of PartiQL into the same trees as expressions (`syntax`).
+
+Literals and `?` parameters become constants during parsing. The caller bounds the length of a statement, and the parser
+bounds its nesting and its operators.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple, TypeVar
+
+from quorate.data.tables import limits
+from quorate.data.tables.errors import invalid
+from quorate.data.tables.expressions.binding import Literals
+from quorate.data.tables.expressions.evaluation import flat_name
+from quorate.data.tables.expressions.syntax import COMPARATORS, Action, BadExpression, Call, Constant, Node, Path
+from quorate.data.tables.values import SCALARS, SETS, Value, check_name, checked, kind_of, value_size
+
+T = TypeVar("T")
+
+_TOKEN: Final = re.compile(
+    r"""(?P<blank>\s+|--[^\n]*|/\*.*?(?:\*/|\Z))
+    |(?P<string>'(?:[^']|'')*+')
+    |(?P<quoted>"(?:[^"]|"")*+")
+    |(?P<number>(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)
+    |(?P<word>[A-Za-z_$][A-Za-z0-9_$]*)
+    |(?P<symbol><<|>>|<=|>=|<>|!=|.)""",
+    re.VERBOSE | re.DOTALL,
+)
+_WORD_VALUES: Final[dict[str, Value]] = {"TRUE": {"BOOL": True}, "FALSE": {"BOOL": False}, "NULL": {"NULL": True}}
+_KEYWORDS: Final = (
+    *("SELECT", "INSERT", "UPDATE", "DELETE", "FROM", "INTO", "VALUE", "SET", "REMOVE", "WHERE", "ORDER", "RETURNING"),
+    *("AND", "OR", "NOT", "BETWEEN", "IN", "IS", "MISSING", *_WORD_VALUES),
+)
+"""An attribute or table with one of these names needs double quotes."""
+_PREDICATES: Final = ("begins_with", "contains", "attribute_type")
+_SET_VERBS: Final = {"set_add": "ADD", "set_delete": "DELETE"}
+_TYPES: Final = {"NULL": "NULL", "BOOLEAN": "BOOL", "STRING": "S", "NUMBER": "N", "LIST": "L", "TUPLE": "M"}
+"""The types that can follow `IS`, with DynamoDB's names for them."""
+_NESTING_MAX: Final = 2 * limits.NESTING_MAX
+_INDEX_DIGITS_MAX: Final = 9
+
+
+class Statement(NamedTuple):
+    verb: str
+    """`SELECT`, `INSERT`, `UPDATE`, `DELETE` or `EXISTS`."""
+    table: str
+    index: str | None = None
+    where: Node | None = None
+    projection: Sequence[Path] = ()
+    """The selected paths. It is empty for `*`."""
+    order: Sequence[tuple[str, bool]] = ()
+    """The attributes after `ORDER BY`, each with True if it is descending."""
+    value: Value | None = None
+    """The value after `INSERT … VALUE`."""
+    actions: Sequence[Action] = ()
+    returning: str = "NONE"
+    """The `RETURNING` clause, as the equivalent `ReturnValues` parameter."""
+
+
+def parse_statement(text: str, parameters: Sequence[Any]) -> Statement:
+    """Parse a statement, with `parameters` in place of its question marks. Raises `TableError`."""
+    values = [checked(parameter) for parameter in parameters]
+    if sum(map(value_size, values)) > limits.SUBSTITUTED_BYTES_MAX:
+        raise invalid(f"The parameters of a statement have at most {limits.SUBSTITUTED_BYTES_MAX} bytes")
+    try:
+        statement = _Parser(text, values).statement()
+        Literals().check(statement.where, statement.actions)
+    except BadExpression as error:
+        raise invalid(f"Statement wasn't well formed, can't be processed: {error}") from None
+    return statement
+
+
+class _Token(NamedTuple):
+    kind: str
+    text: str
+    offset: int
+
+
+class _Parser:
+    def __init__(self, text: str, parameters: list[Value]) -> None:
+        matches = [match for match in _TOKEN.finditer(text) if match.lastgroup != "blank"]
+        self._tokens = [_Token(match.lastgroup or "", match[0], match.start()) for match in matches]
+        self._tokens += [_Token("end", "", len(text))] * 2
+        self._parameters = iter(parameters)
+        self._at = self._depth = self._operators = 0
+        if [token.text for token in self._tokens].count("?") != len(parameters):
+            raise invalid("Number of parameters in request and statement don't match.")
+
+    def statement(self) -> Statement:
+        verb = self._expect("SELECT", "INSERT", "UPDATE", "DELETE", "EXISTS")
+        if verb == "SELECT":
+            statement = self._select()
+        elif verb == "INSERT":
+            self._expect("INTO")
+            table = self._name()
+            self._expect("VALUE")
+            statement = Statement(verb, table, value=self._literal())
+        elif verb == "EXISTS":
+            self._expect("(")
+            self._expect("SELECT")
+            statement = self._select()._replace(verb=verb)
+            self._expect(")")
+        else:
+            statement = self._change(verb)
+        self._take(";")
+        if self._tokens[self._at].kind != "end":
+            raise self._error("the end of the statement")
+        return statement
+
+    def _select(self) -> Statement:
+        projection = [] if self._take("*") else self._several(self._path)
+        if len(set(map(flat_name, projection))) < len(set(projection)):
+            raise BadExpression("Two selected paths end in the same name. Select their parents instead")
+        self._expect("FROM")
+        table, index = self._name(), self._name() if self._take(".") else None
+        where = self._condition() if self._take("WHERE") else None
+        order = self._several(self._ordering) if self._take("ORDER") and self._expect("BY") else []
+        return Statement("SELECT", table, index, where, _without_overlaps(projection), order)
+
+    def _ordering(self) -> tuple[str, bool]:
+        return self._name(), self._take("ASC", "DESC") == "DESC"
+
+    def _change(self, verb: str) -> Statement:
+        """Parse the rest of an `UPDATE` or a `DELETE`."""
+        if verb == "DELETE":
+            self._expect("FROM")
+        table, actions = self._name(), list[Action]()
+        while verb == "UPDATE" and (clause := (self._take if actions else self._expect)("SET", "REMOVE")):
+            actions += self._several(self._assignment if clause == "SET" else lambda: Action("REMOVE", self._path()))
+        where, returning = self._condition() if self._take("WHERE") else None, "NONE"
+        if self._take("RETURNING"):
+            scope, age = self._expect("ALL", "MODIFIED"), self._expect("OLD", "NEW")
+            self._expect("*")
+            returning = f"{'ALL' if scope == 'ALL' else 'UPDATED'}_{age}"
+            if verb == "DELETE" and returning != "ALL_OLD":
+                only = "Only RETURNING ALL OLD * is allowed in DELETE statements."
+                raise invalid(f"Invalid returning clause: RETURNING {scope} {age} *. {only}")
+        return Statement(verb, table, where=where, actions=actions, returning=returning)
+
+    def _assignment(self) -> Action:
+        path = self._path()
+        self._expect("=")
+        operand = self._sum()
+        if not isinstance(operand, Call) or operand.name not in _SET_VERBS:
+            return Action("SET", path, operand)
+        members = operand.operands[-1]
+        if operand.operands[:-1] != (path,) or not isinstance(members, Constant) or kind_of(members.value) not in SETS:
+            raise BadExpression(f"{operand.name} takes the attribute that is being set, and a set of values")
+        return Action(_SET_VERBS[operand.name], path, members)
+
+    def _sum(self) -> Node:
+        left = self._term()
+        operator = self._take("+", "-")
+        return self._call(operator, left, self._term()) if operator else left
+
+    def _term(self) -> Node:
+        if not self._take("("):
+            return self._operand()
+        inner = self._nested(self._sum)
+        self._expect(")")
+        return inner
+
+    def _condition(self) -> Node:
+        return self._joined("OR", lambda: self._joined("AND", self._factor))
+
+    def _joined(self, operator: str, parse: Callable[[], Node]) -> Node:
+        operands = self._several(parse, operator)
+        return operands[0] if len(operands) == 1 else self._call(operator, *operands)
+
+    def _factor(self) -> Node:
+        if self._take("NOT"):
+            return self._call("NOT", self._nested(self._factor))
+        if self._take("("):
+            inner = self._nested(self._condition)
+            self._expect(")")
+            return inner
+        left = self._operand()
+        return left if isinstance(left, Call) and left.name in _PREDICATES else self._comparison(left)
+
+    def _comparison(self, left: Node) -> Node:
+        operator = self._expect(*COMPARATORS, "!=", "BETWEEN", "IN", "IS", "NOT")
+        is_negated = operator == "NOT" or (operator == "IS" and self._take("NOT"))
+        if operator == "NOT":
+            operator = self._expect("BETWEEN", "IN")
+        if operator == "IS" and (kind := self._expect("MISSING", *_TYPES)) == "MISSING":
+            call = self._call("attribute_not_exists", left)
+        elif operator == "IS":
+            call = self._call("attribute_type", left, Constant({"S": _TYPES[kind]}))
+        elif operator == "IN":
+            call = self._call(operator, left, *self._choices())
+        elif operator == "BETWEEN":
+            low = self._operand()
+            self._expect("AND")
+            call = self._call(operator, left, low, self._operand())
+        else:
+            call = self._call("<>" if operator == "!=" else operator, left, self._operand())
+        return self._call("NOT", call) if is_negated else call
+
+    def _choices(self) -> list[Node]:
+        """Parse the operands after `IN`."""
+        closing = "]" if self._expect("[", "(") == "[" else ")"
+        choices = self._several(self._operand)
+        self._expect(closing)
+        return choices
+
+    def _operand(self) -> Node:
+        token = self._tokens[self._at]
+        if not self._is_at_name():
+            return Constant(self._literal())
+        if token.kind != "word" or self._tokens[self._at + 1].text != "(":
+            return self._path()
+        if token.text.lower() not in (*_PREDICATES, *_SET_VERBS, "size", "list_append", "if_not_exists"):
+            raise BadExpression(f"Invalid function name; function: {token.text[:256]}")
+        self._at += 2
+        operands = self._nested(lambda: self._several(self._operand))
+        self._expect(")")
+        return self._call(token.text.lower(), *operands)
+
+    def _path(self) -> Path:
+        parts: list[str | int] = [self._name()]
+        while separator := self._take(".", "["):
+            parts.append(self._name() if separator == "." else self._subscript())
+        if len(parts) > limits.NESTING_MAX:
+            raise BadExpression(f"The document path has too many nesting levels; nesting levels: {len(parts)}")
+        return Path(tuple(parts))
+
+    def _subscript(self) -> str | int:
+        kind, text, _ = self._tokens[self._at]
+        if kind != "string" and not (kind == "number" and text.isdigit() and len(text) <= _INDEX_DIGITS_MAX):
+            raise self._error("an index in a list, or a name in single quotes")
+        self._at += 1
+        self._expect("]")
+        return _attribute_name(text) if kind == "string" else int(text)
+
+    def _is_at_name(self) -> bool:
+        kind, text, _ = self._tokens[self._at]
+        return kind == "quoted" or (kind == "word" and text.upper() not in _KEYWORDS)
+
+    def _name(self) -> str:
+        if not self._is_at_name():
+            raise self._error("a name, which needs double quotes if it is a keyword or has special characters")
+        kind, text, _ = self._tokens[self._at]
+        self._at += 1
+        return _attribute_name(text) if kind == "quoted" else text
+
+    def _literal(self) -> Value:
+        if opening := self._take("[", "{", "<<"):
+            return self._nested({"[": self._list, "{": self._tuple, "<<": self._bag}[opening])
+        if word := self._take("?", *_WORD_VALUES):
+            return next(self._parameters) if word == "?" else _WORD_VALUES[word]
+        sign = self._take("-", "+")
+        kind, text, _ = self._tokens[self._at]
+        if kind != "number" and (sign or kind != "string"):
+            raise self._error("a value")
+        self._at += 1
+        return checked({"N": sign + text} if kind == "number" else {"S": _unquoted(text)})
+
+    def _list(self) -> Value:
+        return {"L": self._elements(self._literal, "]")}
+
+    def _tuple(self) -> Value:
+        pairs = self._elements(self._pair, "}")
+        if len(dict(pairs)) < len(pairs):
+            raise BadExpression("A tuple has the same name twice")
+        return {"M": dict(pairs)}
+
+    def _pair(self) -> tuple[str, Value]:
+        name = self._literal().get("S")
+        if name is None:
+            raise BadExpression("The names in a tuple must be strings")
+        check_name(name)
+        self._expect(":")
+        return name, self._literal()
+
+    def _bag(self) -> Value:
+        members = self._elements(self._literal, ">>")
+        kind = kind_of(members[0]) if members else ""
+        if kind not in SCALARS or any(kind not in member for member in members):
+            raise BadExpression(
+                "A set needs at least one member, and holds only strings, only numbers or only binaries"
+            )
+        return checked({f"{kind}S": [member[kind] for member in members]})
+
+    def _elements(self, parse: Callable[[], T], closing: str) -> list[T]:
+        elements = [] if self._tokens[self._at].text == closing else self._several(parse)
+        self._expect(closing)
+        return elements
+
+    def _several(self, parse: Callable[[], T], separator: str = ",") -> list[T]:
+        found = [parse()]
+        while self._take(separator):
+            found.append(parse())
+        return found
+
+    def _nested(self, parse: Callable[[], T]) -> T:
+        self._depth += 1
+        if self._depth > _NESTING_MAX:
+            raise BadExpression(f"The statement has more than {_NESTING_MAX} nesting levels")
+        parsed = parse()
+        self._depth -= 1
+        return parsed
+
+    def _call(self, name: str, *operands: Node) -> Call:
+        self._operators += len(operands) - 1 if name in ("AND", "OR") else 1
+        if self._operators > limits.OPERATORS_MAX:
+            raise BadExpression(f"The statement has more than {limits.OPERATORS_MAX} operators and functions")
+        return Call(name, operands)
+
+    def _take(self, *wanted: str) -> str:
+        """Consume and return the next token if it is one of these keywords or symbols. Otherwise return ""."""
+        text = self._tokens[self._at].text
+        if text.upper() not in wanted:
+            return ""
+        self._at += 1
+        return text.upper()
+
+    def _expect(self, *wanted: str) -> str:
+        if taken := self._take(*wanted):
+            return taken
+        raise self._error(" or ".join(wanted))
+
+    def _error(self, expected: str) -> BadExpression:
+        _, text, offset = self._tokens[self._at]
+        found = f"{text[:64]} at character {offset + 1}" if text else "the end of the statement"
+        return BadExpression(f"Expected {expected}, but found {found}")
+
+
+def _without_overlaps(paths: list[Path]) -> list[Path]:
+    """Refuse a path inside another one. Each would be a copy, so the reply could be many times the item."""
+    distinct = dict.fromkeys([path.parts for path in paths])
+    if any(parts[:length] in distinct for parts in distinct for length in range(1, len(parts))):
+        raise BadExpression("Two selected paths overlap. Select only the outer one")
+    return list(map(Path, distinct))
+
+
+def _unquoted(text: str) -> str:
+    return text[1:-1].replace(text[0] * 2, text[0])
+
+
+def _attribute_name(quoted: str) -> str:
+    check_name(name := _unquoted(quoted))
+    return name

@@ -1,0 +1,143 @@
+"""Finds the keys that the `WHERE` clause of a PartiQL statement selects, so that it reads no more than it needs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import product
+from math import prod
+from typing import Final, NamedTuple
+
+from quorate.data.tables.errors import Mismatch, TableError, invalid
+from quorate.data.tables.expressions.syntax import Call, Constant, Node, Path
+from quorate.data.tables.key_ranges import KeyCondition, KeyRange, key_condition, range_of
+from quorate.data.tables.table import Index, KeySchema, Table
+from quorate.data.tables.values import Item, Value, comparable
+
+PARTITION_KEYS_MAX: Final = 50
+"""DynamoDB's limit on the partition keys that one `SELECT` names."""
+_WRONG_TYPE: Final = "Key attribute's data type should match its data type in table's schema"
+
+
+class Query(NamedTuple):
+    """The part of a table or index that a `SELECT` reads for one partition key."""
+
+    partition_key: Value
+    places: KeyRange
+
+
+def single_key(table: Table, where: Node | None) -> tuple[Item, Node | None] | None:
+    """Split a clause into a whole primary key and the remaining condition. Returns None if it names no such key."""
+    key: Item = {}
+    others: list[Node] = []
+    for part in _conjuncts(where):
+        name, condition = _as_key_condition(part)
+        if condition.operator == "=" and name in dict(table.key_schema) and name not in key:
+            key[name] = condition.values[0]
+        else:
+            others.append(part)
+    if len(key) < len(table.key_schema):
+        return None
+    for name, kind in table.key_schema:
+        _check_type(name, kind, [key[name]])
+    table.check_key(key)
+    return key, Call("AND", tuple(others)) if others else None
+
+
+def queries_of(table: Table, index: Index | None, where: Node | None, descending: bool) -> list[Query] | None:
+    """One query for each partition key that the clause allows, in order. Returns None if it needs a scan.
+
+    The queries can find more items than the clause selects, so the caller also applies it as a filter.
+    """
+    schema, choices = (index or table).schema, []
+    for name, kind in schema.partition:
+        values = None if where is None else _possible_values(where, name)
+        if values is None:
+            return None
+        _check_type(name, kind, values)
+        choices.append([value for _, value in sorted({comparable(one): one for one in values}.items())])
+    if prod(map(len, choices)) > PARTITION_KEYS_MAX:
+        raise invalid(f"A statement names at most {PARTITION_KEYS_MAX} partition keys. Split it into several")
+    fixed, bounds = _sort_conditions(schema, where)
+    found = []
+    for values in product(*choices):
+        keys = {name: KeyCondition("=", [value]) for (name, _), value in zip(schema.partition, values, strict=True)}
+        ranges = [range_of(table, index, keys | fixed | bound) for bound in bounds or [{}]]
+        start, stop = max([one.start for one in ranges]), min([one.stop for one in ranges if one.stop], default=b"")
+        if not stop or start < stop:
+            found.append(Query(values[0], KeyRange(ranges[0].prefix, start, stop)))
+    return found[::-1] if descending else found
+
+
+def directions(schema: KeySchema, where: Node | None, order: Sequence[tuple[str, bool]]) -> tuple[bool, bool]:
+    """Whether `ORDER BY` makes the partition keys descend, and whether it makes the sort keys descend.
+
+    Raises `TableError` unless reading the keys in those directions gives the requested order.
+    """
+    if not order:
+        return False, False
+    if where is None:
+        raise invalid("Must have WHERE clause in the statement when using ORDER BY clause.")
+    for name, _ in order:
+        if name not in dict(schema.attributes):
+            raise invalid(f"Variable reference {name} in ORDER BY clause must be part of the primary key")
+    counts = {name: len(_possible_values(where, name) or ()) for name, _ in schema.attributes}
+    if not all(counts[name] for name, _ in schema.partition):
+        raise invalid("Must have at least one non-optional hash key condition in WHERE clause when using ORDER BY.")
+    varying = [name for name, count in counts.items() if count != 1]
+    wanted = {name: descends for name, descends in order if name in varying}
+    partition, sort = [{wanted[name] for name, _ in part if name in wanted} for part in (schema.partition, schema.sort)]
+    if list(wanted) != varying[: len(wanted)] or len(partition) > 1 or len(sort) > 1:
+        rule = "in the order of the key schema, and with one direction for the hash key and one for the range key"
+        raise invalid(f"ORDER BY must begin with the first key attribute that can have several values, {rule}")
+    return any(partition), any(sort)
+
+
+def _sort_conditions(
+    schema: KeySchema, where: Node | None
+) -> tuple[dict[str, KeyCondition], list[dict[str, KeyCondition]]]:
+    """The equalities on the first attributes of the sort key, and each bound on the next attribute."""
+    conditions = [_as_key_condition(part) for part in _conjuncts(where)]
+    fixed: dict[str, KeyCondition] = {}
+    for name, kind in schema.sort:
+        own = [condition for attribute, condition in conditions if attribute == name]
+        _check_type(name, kind, [value for condition in own for value in condition.values])
+        equality = next((condition for condition in own if condition.operator == "="), None)
+        if equality is None:
+            return fixed, [{name: condition} for condition in own[:2]]
+        fixed[name] = equality
+    return fixed, []
+
+
+def _possible_values(node: Node, name: str) -> list[Value] | None:
+    """The only values of an attribute with which a condition can hold, or None if it does not list them."""
+    assert isinstance(node, Call), "a condition is an operator or a function"
+    if node.name in ("AND", "OR"):
+        listed = [values for operand in node.operands if (values := _possible_values(operand, name)) is not None]
+        if node.name == "AND":
+            return min(listed, key=len) if listed else None
+        return [value for values in listed for value in values] if len(listed) == len(node.operands) else None
+    constants = [operand.value for operand in node.operands if isinstance(operand, Constant)]
+    compared = node.operands if node.name == "=" else node.operands[:1] if node.name == "IN" else ()
+    return constants if Path((name,)) in compared and len(constants) == len(node.operands) - 1 else None
+
+
+def _conjuncts(node: Node | None) -> Iterator[Call]:
+    """The conditions that are joined by `AND` at the top of a clause."""
+    if isinstance(node, Call) and node.name == "AND":
+        for operand in node.operands:
+            yield from _conjuncts(operand)
+    elif isinstance(node, Call):
+        yield node
+
+
+def _as_key_condition(call: Call) -> tuple[str, KeyCondition]:
+    """The attribute that a condition bounds, and the bound. The name is "" if it is no such condition."""
+    try:
+        return key_condition(call)
+    except TableError:
+        return "", KeyCondition("", ())
+
+
+def _check_type(name: str, kind: str, values: Sequence[Value]) -> None:
+    if any(kind not in value for value in values):
+        raise Mismatch(f"{_WRONG_TYPE}: Key {name}")
