@@ -10,11 +10,11 @@ from quorate.base.ports import Space
 from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
 from quorate.dynamo.hints.store import HintStore
 from quorate.dynamo.versions.record import Record, Sibling, check, decode_record, encode_record
-from quorate.node.pages.replica.store import PageStore
-from quorate.node.retries.deduplication_store import DeduplicationStore
+from quorate.dynamo.versions.values import Values
 from quorate.node.versions.algebra import sync
 from quorate.storage.commit_queue import CommitQueue
 from tests.sampling import examples
+from tests.unit.dynamo.hints.node_ports import node_ports
 from tests.unit.small_cluster import DictEngine, Ports, World
 
 write_replicas = st.integers(1, 3)
@@ -37,15 +37,7 @@ class HintStoreMachine(RuleBasedStateMachine):
 
     def open(self) -> None:
         self.commits = CommitQueue(self.engine, self.ports, lambda error: None)
-        self.store = HintStore(
-            endings=DeduplicationStore(self.engine, self.commits),
-            pages=PageStore(self.commits, self.ports, lambda event: None),
-            engine=self.engine,
-            commits=self.commits,
-            clock=self.ports,
-            bytes_max=BYTES_MAX,
-            count=lambda event: None,
-        )
+        self.store = HintStore(node_ports(self.engine, self.ports, hints_bytes_max=BYTES_MAX), self.commits, Values())
 
     @rule(home=write_replicas, key=keys, actor=st.integers(1, 4), size=st.integers(0, 60))
     def keep(self, home: int, key: bytes, actor: int, size: int) -> None:

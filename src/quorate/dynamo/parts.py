@@ -9,9 +9,9 @@ from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.repair.bootstrap import Bootstrap
+from quorate.dynamo.ring.local_ring import LocalRing
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.storage import Storage
-from quorate.node.membership.current_ring import CurrentRing
 
 
 class Parts:
@@ -24,7 +24,7 @@ class Parts:
         view: ClusterView,
         peers: Peers,
         load: Load,
-        rings: CurrentRing,
+        rings: LocalRing,
         storage: Storage,
         bootstrap: Bootstrap,
     ) -> None:

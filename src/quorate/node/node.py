@@ -24,25 +24,13 @@ from quorate.base.node_ports import Ports
 from quorate.base.read_only import Cause, ReadOnlyMode
 from quorate.dynamo.gossip.health import Health
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
-from quorate.dynamo.hints.handoff import Handoff
 from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import (
     ForwardGet,
     ForwardReply,
 )
 from quorate.dynamo.quorum.requests import GetReply, GetRequest, PutReply
-from quorate.dynamo.repair.anti_entropy import AntiEntropy
 from quorate.dynamo.repair.bootstrap import Bootstrap
-from quorate.dynamo.repair.exchange_responder import ExchangeResponder
-from quorate.dynamo.repair.messages import (
-    FillKeys,
-    LeafKeys,
-    LeafKeysReply,
-    TreeRoots,
-    TreeRootsReply,
-    TreeSums,
-    TreeSumsReply,
-)
 from quorate.dynamo.repair.trees import Trees
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.transition import StagedRing
@@ -84,23 +72,22 @@ from quorate.node.peers.publishing import Publishing
 from quorate.node.peers.stopping import OrderlyStop
 from quorate.node.regions.messages import FarWrite
 from quorate.node.regions.moved_copies import MovedCopy, begin_move
+from quorate.node.repair.anti_entropy import NodeAntiEntropy
+from quorate.node.repair.handoff import NodeHandoff
 from quorate.node.replica import ExtendedReplica
 from quorate.node.reports.bucket_census import BucketCensus
 from quorate.node.reports.inspection import Inspection
 from quorate.node.reports.key_count import KeyCount
-from quorate.node.reports.messages import StatusReply, StatusRequest
 from quorate.node.reports.readiness import Readiness
 from quorate.node.reports.repair_on_demand import Repair
 from quorate.node.reports.staleness.service import Staleness
 from quorate.node.requests import ForwardPut, PutRequest
-from quorate.node.restore.block_writes import BlockWrites
 from quorate.node.restore.restoring import Restoring
 from quorate.node.router import Router
 from quorate.node.storage import NodeStorage
 from quorate.node.store import NO_REMEDY, Admin, HistoryBounds, KeysPage, KeysRequest, MembershipChange, Remedy
 from quorate.node.tombstones.collector import TombstoneCollector
 from quorate.node.tombstones.held_keys import HeldKeys
-from quorate.node.tombstones.messages import Collect, CollectAsk, CollectReply, HoldsAsk, HoldsReply
 from quorate.node.tombstones.missed_collections import MissedCollections
 from quorate.node.tombstones.sweep import Sweep
 from quorate.node.transactions.backup_pause import BackupPause
@@ -143,6 +130,7 @@ class Node:
         self.load = load = Load(ports, peers)
         self.storage = storage = NodeStorage(ports, read_only_mode, view, load.background, self.on_disk_failed)
         self.bootstrap = bootstrap = Bootstrap(ports, view, peers, storage)
+        storage.arrivals.may_lack_writes = bootstrap.may_lack_writes
         self.on_message: Callable[[int, PeerMessage, float], None] = peers.dispatch.deliver
         """`PeerHandler.on_message`, without a step in between."""
         rings.on_message = self.on_message
@@ -457,6 +445,9 @@ class Node:
         stamps, wall_ms = self.storage.stamps.stamps, self.ports.clock.wall_ms()
         return StoreState(empty, stamps, self.handoff.owes(), self.view.version, wall_ms)
 
+    def _on_peer_state(self, peer: int, state: StoreState) -> None:
+        self.bootstrap.on_state(peer, state.empty, state.keeps_hints_for)
+
     def _end(self, reason: str) -> None:
         """Its process ends for the same reason, and logs it."""
         self.view.stop_serving()
@@ -464,51 +455,34 @@ class Node:
 
     def _make_background_work(self) -> None:
         """What keeps the replicas whole, and nobody waits for; and what tells of it."""
-        ports, read_only_mode, view, peers, load = self.ports, self.read_only_mode, self.view, self.peers, self.load
+        ports, view, peers, load = self.ports, self.view, self.peers, self.load
         rings, storage, bootstrap = self.rings, self.storage, self.bootstrap
         ring_service, introductions = self.ring_service, self.introductions
         self.rotate_secret = ring_service.secrets.take
         self.feature_level, self.raise_feature_level = ring_service.levels.show, ring_service.levels.raise_level
-        self.missed = MissedCollections(ports, read_only_mode, view, peers, load, storage, bootstrap, introductions)
-        introductions.on_state += [self.missed.on_state, bootstrap.on_state]
+        self.missed = MissedCollections(self.coordinator, introductions)
+        introductions.on_state += [self.missed.on_state, self._on_peer_state]
         bootstrap.introduce = introductions.begin
-        self.handoff = Handoff(ports, read_only_mode, view, peers, load, storage, bootstrap)
-        delivers_to = self.handoff.delivers_to
+        self.handoff = NodeHandoff(self.coordinator)
         self.health = Health(ports, peers, load, self.handoff.wake)
-        plan_bootstrap = ring_service.plan_bootstrap
-        self.anti_entropy = AntiEntropy(
-            ports, read_only_mode, view, peers, load, storage, bootstrap, plan_bootstrap, delivers_to
-        )
-        self.exchanges = ExchangeResponder(
-            ports, read_only_mode, view, load, rings, storage, bootstrap, plan_bootstrap, delivers_to
-        )
-        self._repair = Repair(ports, read_only_mode, view, peers, storage, self.anti_entropy)
-        blocks = BlockWrites(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
-        restoring = Restoring(ports, read_only_mode, view, peers, load, storage, self.coordinator, blocks)
+        self.anti_entropy = NodeAntiEntropy(self.coordinator, ring_service.plan_bootstrap, self.handoff.delivers_to)
+        self._repair = Repair(self.coordinator, self.anti_entropy)
+        restoring = Restoring(self.coordinator)
         self.begin_restore, self.restore, self.hold_writes = restoring.begin, restoring.take, restoring.hold
         self.set_user, self.delete_user = ring_service.users.set, ring_service.users.delete
-        self.collector = TombstoneCollector(ports, read_only_mode, view, peers, load, storage, ring_service.has_guests)
+        self.collector = TombstoneCollector(self.coordinator, ring_service.has_guests)
         self.incarnations.on_restarted = self.collector.forget_proofs
-        self.sweep = Sweep(ports, read_only_mode, view, peers, load, storage, bootstrap, self.collector)
+        self.sweep = Sweep(self.coordinator, self.collector)
         ring_service.departure.left = lambda: len(self.sweep.kept_no_more())
         self.register_votes = RegisterVotes(ports, view, peers, rings, storage, bootstrap, ring_service.decisions)
         self.greet, self.on_greeting = self.incarnations.greet, self.incarnations.on_greeting
         self.ask = self.incarnations.ask
         ring_service.on_ring = [self.missed.on_ring, self.anti_entropy.on_ring, self.sweep.on_ring]
-        self.held_keys = HeldKeys(ports, read_only_mode, view, rings, storage, bootstrap, self.missed.meet)
-        self._staleness = Staleness(ports, read_only_mode, view, peers, storage, self.coordinator.cross_region)
-        self.readiness = Readiness(ports, read_only_mode, view, peers, rings, bootstrap, ring_service.gossip.facts_of)
+        self.held_keys = HeldKeys(self.coordinator, self.missed.meet)
+        self._staleness = Staleness(self.coordinator)
+        self.readiness = Readiness(self.coordinator, ring_service.gossip.facts_of)
         self.inspection = Inspection(
-            ports,
-            read_only_mode,
-            view,
-            peers,
-            load,
-            rings,
-            storage,
-            bootstrap,
             self.coordinator,
-            __version__,
             self.anti_entropy.report,
             self.sweep.report,
             ring_service.reconfiguration.report,
@@ -544,7 +518,7 @@ class Node:
         self.flush_buckets = partial(changes.flush, self.coordinator.write_holds)
         self.bucket_sizes = BucketCensus(self.coordinator).page
         self.count_keys = KeyCount(self.coordinator).count
-        self.dropped_buckets = DroppedBuckets(self.coordinator, self.recovery)
+        self.dropped_buckets = DroppedBuckets(self.coordinator, self.recovery, self.coordinator.lone_writes)
         self._vacant_buckets = VacantBuckets(
             self.coordinator, self.ring_service.decisions, self.ring_service.has_guests
         )
@@ -558,7 +532,7 @@ class Node:
     def _register_handlers(self) -> None:
         self._forwards_seen: OrderedDict[tuple[int, int], bool] = OrderedDict()
         on_reply = self.peers.dispatch.on_reply
-        replica, inspection, exchanges = self.replica, self.inspection, self.exchanges
+        replica = self.replica
         handlers: dict[type, Handler] = {
             **replica.handlers(),
             **BatchReplica(self.coordinator).handlers(),
@@ -569,27 +543,13 @@ class Node:
             Probe: self.peers.on_probe,
             Introduction: lambda member, message, age_ms: self.introductions.on_introduction(member, message),
             IntroductionReply: on_reply,
-            CollectAsk: self.collector.on_ask,
-            Collect: self.collector.on_collect,
-            CollectReply: on_reply,
-            TreeRoots: exchanges.on_tree_roots,
-            TreeSums: exchanges.on_tree_sums,
-            LeafKeys: exchanges.on_leaf_keys,
-            FillKeys: exchanges.on_leaf_keys,
-            TreeRootsReply: on_reply,
-            TreeSumsReply: on_reply,
-            LeafKeysReply: on_reply,
             Scan: self.scanner.on_scan,
             ForwardGet: self._on_forward,
             ForwardPut: self._on_forward,
             ForwardExpiry: self._on_forward,
             **self.ring_service.handlers(on_reply),
-            HoldsAsk: self.held_keys.on_holds_ask,
-            HoldsReply: on_reply,
-            StatusRequest: lambda member, message, age_ms: inspection.on_status_request(member, message),
             ForwardReply: on_reply,
             ScanReply: on_reply,
-            StatusReply: on_reply,
             ProbeReply: on_reply,
         }
         self.peers.dispatch.register(handlers)

@@ -23,6 +23,7 @@ from quorate.node.crdt.decoded_records import DecodedRecords
 from quorate.node.leases.completion_store import CompletionStore
 from quorate.node.membership.view import NodeView
 from quorate.node.pages.replica.store import PageStore
+from quorate.node.repair.hint_store import NodeHintStore
 from quorate.node.retries.deduplication import has_list
 from quorate.node.retries.deduplication_store import DeduplicationStore
 from quorate.node.retries.recent_operations import RecentOperations
@@ -71,15 +72,7 @@ class NodeStorage(Storage):
         return NodeValues(self.pages, self.endings, self.recent, self.arrivals, self.decoded)
 
     def _open_hints(self, ports: Ports) -> HintStore:
-        return HintStore(
-            pages=self.pages,
-            engine=ports.engine,
-            commits=self.commits,
-            clock=ports.clock,
-            bytes_max=ports.options.hints_bytes_max,
-            endings=self.endings,
-            count=ports.count,
-        )
+        return NodeHintStore(ports, self.commits, self.values, self.endings)
 
     def merge(self, key: bytes, body: bytes, bucket: BucketView, callback: CommitCallback, argument: Any) -> None:
         if self._view.discards(key):

@@ -1,157 +1,104 @@
-"""Anti-entropy by itself: when this node compares with whom, and what came of it (SOSP 2007, §4.7).
+"""Schedules the exchanges in which this node compares its data with each peer (SOSP 2007, §4.7).
 
-The node goes round its peers, one exchange at a time: the one not compared with for the longest comes first, a peer
-that has just connected before all others. Where nothing differs there is one exchange in each interval; where much
-does, the next one follows at once. Exchanges that fail are tried again when their turn comes round.
-
-Rejected: a random peer each time (after a node's return, its turn may not come for minutes); exchanges with several
-peers at once (they would move the same records twice).
+One exchange runs at a time, because concurrent ones would move the same records twice. The peer whose last exchange is
+the oldest comes next, and one that has just connected comes first: with a random choice it might wait for minutes.
+While replicas agree there is one exchange in each interval. While many records differ, the next follows immediately.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Iterator
-from typing import Any, Final
+from collections.abc import Callable, Collection
+from typing import Final
 
-from quorate.base.node_ports import Ports
-from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.repair.bootstrap import Bootstrap
+from quorate.dynamo.parts import Parts
 from quorate.dynamo.repair.damage import Damage
 from quorate.dynamo.repair.exchange import Exchange, ExchangeFigures, PartitionFigures
-from quorate.dynamo.ring.view import ClusterView
-from quorate.net.waits import Wait, pause, run
-from quorate.node.membership.plans.bootstrap import PlanBootstrap
-from quorate.node.storage import NodeStorage
+from quorate.dynamo.repair.exchange_responder import ExchangeResponder
+from quorate.net.waits import run
 
 log = logging.getLogger(__name__)
 
 TICK_MS: Final = 100.0
 FIRST_DELAY_MS: Final = 1_000.0
-"""After a peer has connected: its hints may bring it what it lacks, and whoever comes next may connect meanwhile."""
+"""The wait after a peer connects, in which hints may bring it up to date and other peers may connect too."""
 UNREADY_DELAY_MS: Final = 2_000.0
 SOON_MS: Final = 100.0
 MUCH_MOVED: Final = 32
-"""Under load a few records always differ for a moment. More than this, and the next exchange follows at once."""
-
-
-class PartitionHistory:
-    """What this node knows of comparisons of one partition since it was started."""
-
-    __slots__ = ("compared_ms", "differed_ms", "peer", "received", "sent")
-
-    def __init__(self) -> None:
-        self.compared_ms = 0
-        """Wall clock, Unix milliseconds, of the last comparison that came to its end."""
-        self.peer = 0
-        """With whom that was."""
-        self.differed_ms = 0
-        """When records were last moved; 0: never."""
-        self.received = 0
-        self.sent = 0
-
-    def row(self) -> tuple[int, int, int, int, int]:
-        return (self.compared_ms // 1000, self.peer, self.received, self.sent, self.differed_ms // 1000)
+"""If an exchange moves this many records, the next follows immediately. Under load a few always differ briefly."""
 
 
 class AntiEntropy:
-    """The schedule of this node's exchanges, and their figures."""
+    """Begins this node's exchanges, counts their results, and answers those of peers."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        read_only_mode: ReadOnlyMode,
-        view: ClusterView,
-        peers: Peers,
-        load: Load,
-        storage: NodeStorage,
-        bootstrap: Bootstrap,
-        plan_bootstrap: PlanBootstrap,
-        delivers_to: Callable[[int], bool],
-    ) -> None:
-        """`delivers_to(peer)`: hints are on their way there, which bring most of what it lacks, and for less."""
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._peers = peers
-        self._load = load
-        self._storage = storage
-        self._bootstrap = bootstrap
-        self._plan_bootstrap = plan_bootstrap
+    def __init__(self, parts: Parts, delivers_to: Callable[[int], bool]) -> None:
+        """`delivers_to(peer)` is true while hints are being sent to a peer. They are cheaper, so exchanges wait."""
+        self._parts = parts
+        self._ports = parts.ports
+        self._view = parts.view
+        self._peers = parts.peers
+        self._bootstrap = parts.bootstrap
         self._delivers_to = delivers_to
-        self._damage = Damage(ports, view, storage)
+        self._damage = Damage(parts)
         self._exchange: Exchange | None = None
-        self._peer = 0
         self._held = False
         self._due_ms = 0.0
-        self._turns = 0
-        self._turn_of: dict[int, int] = {}
-        """Peer → the number of its last exchange; absent: none since it connected."""
-        self._history: dict[int, dict[int, PartitionHistory]] = {}
-        self._last: ExchangeFigures | None = None
-        bootstrap.wake = self._hurry
+        self._count = 0
+        self._last_with: dict[int, int] = {}
+        """Peer → the serial number of its last exchange. A peer is absent if it has had none since it connected."""
+        self.responder = ExchangeResponder(parts, delivers_to, self._is_incomplete)
+        self._bootstrap.wake = self._hurry
 
     def start(self) -> None:
-        """Begin the round. With an interval of 0 there is none, once this node is filled: only `repair` compares."""
+        """Begin the periodic exchanges. With an interval of 0, they run only during a bootstrap."""
         self._due_ms = self._ports.clock.monotonic_ms() + self._jittered(FIRST_DELAY_MS)
         self._ports.scheduler.call_later(TICK_MS, self._tick)
 
     @property
     def exchanging(self) -> bool:
-        """Is an exchange with a peer under way?"""
         return self._exchange is not None
 
     def stop(self) -> None:
-        """End what is under way before its next step."""
+        """End the running exchange before its next step, and begin no other."""
         self._held = True
         if self._exchange is not None:
             self._exchange.stopped = True
 
     def wake(self, peer: int) -> None:
-        """`peer` has connected: it may have missed a lot, or be new."""
-        self._turn_of.pop(peer, None)
+        """Compare with `peer` soon: it has just connected, and may have missed writes."""
+        self._last_with.pop(peer, None)
         if self._urgent():
-            self._due_ms = 0.0
-            self._ports.scheduler.call_soon(self._begin_if_due)
+            self._begin_now()
         else:
-            delay_ms = self._jittered(FIRST_DELAY_MS)
-            self._due_ms = min(self._due_ms, self._ports.clock.monotonic_ms() + delay_ms)
+            self._due_ms = min(self._due_ms, self._ports.clock.monotonic_ms() + self._jittered(FIRST_DELAY_MS))
 
-    def _hurry(self) -> None:
-        """The next tick begins an exchange."""
-        self._due_ms = 0.0
-
-    def hold(self) -> Wait[None]:
-        """Wait for the exchange that is under way, and begin none until `release`."""
-
-        async def until_idle() -> None:
-            self._held = True
-            while self._exchange is not None:
-                await pause(self._ports, TICK_MS)
-
-        return Wait(lambda resume: run(until_idle(), resume))
-
-    def release(self) -> None:
-        self._held = False
+    def exchange(
+        self,
+        peer: int,
+        on_compared: Callable[[int, PartitionFigures], None],
+        bucket: bytes = b"",
+        wanted: Collection[tuple[int, int]] | None = None,
+        periodic: bool = False,
+    ) -> Exchange:
+        """Prepare an exchange for `exchange_with`. The arguments are those of `Exchange`."""
+        return Exchange(self._parts, peer, on_compared, self._needs_transfer, bucket, wanted, periodic)
 
     async def exchange_with(self, peer: int, exchange: Exchange) -> ExchangeFigures:
-        """Run one exchange and count what came of it. At most one runs at a time."""
+        """Run an exchange and count its results. No other may be running."""
         assert self._exchange is None, "one exchange at a time"
-        self._exchange, self._peer = exchange, peer
+        self._exchange = exchange
         self._damage.on_exchange()
-        self._turns += 1
-        self._turn_of[peer] = self._turns
+        self._count += 1
+        self._last_with[peer] = self._count
         try:
             figures = await exchange.run()
         finally:
             self._exchange = None
-        for found in figures.gone_through:
-            self._filled_with(peer, found, exchange)
+        for found in figures.equal_but_for_immovable:
+            if exchange.ring_version == self._view.version:
+                self._on_caught_up(peer, found)
         if self._bootstrap.partitions:
             self._bootstrap.on_exchanged(peer, in_vain=bool(figures.ended_because) and not figures.compared)
-        self._last = figures
         self._ports.count("exchanges")
         self._ports.count("partitions_compared", figures.compared)
         self._ports.count("partitions_differing", figures.differed)
@@ -166,117 +113,38 @@ class AntiEntropy:
         return figures
 
     def note(self, peer: int, found: PartitionFigures) -> None:
-        """A partition was compared in full, by the exchange that is under way."""
-        now_ms = self._ports.clock.wall_ms()
-        history = self._history.setdefault(found.n, {}).setdefault(found.partition, PartitionHistory())
-        history.compared_ms, history.peer = now_ms, peer
-        if found.received or found.sent:
-            history.differed_ms = now_ms
-            history.received += found.received
-            history.sent += found.sent
+        """Record that the running exchange has found or made a whole partition equal on both nodes."""
         assert self._exchange is not None
-        self._filled_with(peer, found, self._exchange)
+        if self._exchange.ring_version == self._view.version:
+            self._on_caught_up(peer, found)
         self._damage.on_compared(peer, found.partition, found.n)
 
-    def _filled_with(self, peer: int, found: PartitionFigures, exchange: Exchange) -> None:
-        """What this node holds of a placement is what `peer` held. It counts only by the ring that both go by now."""
-        if exchange.ring_version == self._view.version:
-            self._bootstrap.on_compared(peer, found.partition, found.n, found.whole)
-            self._plan_bootstrap.on_compared(peer, found.partition, found.n, found.whole)
+    def _on_caught_up(self, peer: int, found: PartitionFigures) -> None:
+        """This node has all that `peer` held of a partition, under the ring that is still current."""
+        self._bootstrap.on_compared(peer, found.partition, found.n, found.whole)
 
-    def on_ring(self) -> None:
-        """This node goes by a newer ring: it may have others to compare with, and may be new somewhere."""
-        members = self._view.names
-        self._turn_of = {member: turn for member, turn in self._turn_of.items() if member in members}
-        if self._urgent():
-            self._turn_of = {}
-            self._due_ms = 0.0
-            self._ports.scheduler.call_soon(self._begin_if_due)
+    def _needs_transfer(self, n: int, partition: int) -> bool:
+        """True if this node should fetch the partition in large blocks, because it may lack most of it."""
+        return partition in self._bootstrap.partitions
+
+    def _is_incomplete(self, n: int, partition: int) -> bool:
+        """True if peers must not count this node's copy of the partition as a complete source."""
+        return self._bootstrap.holds_back(partition, n)
 
     def _urgent(self) -> bool:
-        """Can this node be filled from somebody now? Then there is no time to lose."""
-        return self._bootstrap.urgent or self._plan_bootstrap.urgent
+        """True if a bootstrap is waiting for an exchange with a reachable peer."""
+        return self._bootstrap.urgent
 
-    def report(self) -> dict[str, Any]:
-        """For people: how much was compared how long ago, and each partition by itself."""
-        shared = {
-            n: [p for p, found in enumerate(self._view.placements_of(n)) if found.stores and found.partners]
-            for n in self._storage.trees.schemes()
-        }
-        times = [
-            self._history[n][partition].compared_ms
-            for n, partitions in shared.items()
-            for partition in partitions
-            if partition in self._history.get(n, {})
-        ]
-        partitions = sum(map(len, shared.values()))
-        oldest_s = None
-        if times and len(times) == partitions:
-            oldest_s = round((self._ports.clock.wall_ms() - min(times)) / 1000, 1)
-        counters = self._ports.counters
-        being_built = partitions - sum(self._storage.trees.ready(p, n) for n in shared for p in shared[n])
-        return {
-            "interval_ms": self._ports.options.anti_entropy_interval_ms,
-            "running_with": self._peers.names([self._peer])[0] if self._exchange is not None else None,
-            "partitions": partitions,
-            "compared": len(times),
-            "all_compared_within_s": oldest_s,
-            "trees_being_built": being_built,
-            "unready_trees": being_built,  # Its name in the first release.
-            "received": counters.get("records_received_in_repair", 0),
-            "sent": counters.get("records_sent_in_repair", 0),
-            "given_up": counters.get("exchanges_given_up", 0),
-            "last_ended_because": self._last.ended_because if self._last is not None else "",
-            "comparisons": {str(n): self._comparisons(n) for n in shared if n in self._history},
-        }
+    def _hurry(self) -> None:
+        """Begin an exchange on the next tick."""
+        self._due_ms = 0.0
 
-    def _comparisons(self, n: int) -> list[dict[str, Any]]:
-        """Which partitions were compared when, with whom and with what result; those of which the same is to be said
-        (`received` and `sent` are of each, since this node's start) share an entry, so a quiet cluster fits a page."""
-        groups: dict[tuple[int, int, int, int, int], list[int]] = {}
-        for partition, history in sorted(self._history[n].items()):
-            groups.setdefault(history.row(), []).append(partition)
-        return [
-            {
-                "partitions": ranges_text(partitions),
-                "compared_unix_s": compared_s,
-                "with": self._peers.names([peer])[0],
-                "received": received,
-                "sent": sent,
-                "differed_unix_s": differed_s or None,
-            }
-            for (compared_s, peer, received, sent, differed_s), partitions in sorted(groups.items())
-        ]
-
-    # --- the round ---
-
-    def exchange(
-        self,
-        peer: int,
-        on_compared: Callable[[int, PartitionFigures], None],
-        bucket: bytes = b"",
-        wanted: Collection[tuple[int, int]] | None = None,
-        periodic: bool = False,
-    ) -> Exchange:
-        """One with `peer`, for `exchange_with`; the arguments are those of `Exchange`."""
-        return Exchange(
-            ports=self._ports,
-            read_only_mode=self._read_only_mode,
-            view=self._view,
-            peers=self._peers,
-            load=self._load,
-            storage=self._storage,
-            bootstrap=self._bootstrap,
-            peer=peer,
-            on_compared=on_compared,
-            bucket=bucket,
-            wanted=wanted,
-            planned=lambda n, partition: (n, partition) in self._plan_bootstrap.waiting,
-            periodic=periodic,
-        )
+    def _begin_now(self) -> None:
+        self._due_ms = 0.0
+        self._ports.scheduler.call_soon(self._begin_if_due)
 
     def _jittered(self, delay_ms: float) -> float:
-        """Between half and one and a half of it, so that nodes that started together do not stay in step."""
+        """Vary a delay by up to half, so that nodes that started together do not stay in step."""
         return delay_ms * (0.5 + self._ports.rng.random())
 
     def _tick(self) -> None:
@@ -284,57 +152,30 @@ class AntiEntropy:
         self._begin_if_due()
 
     def _begin_if_due(self) -> None:
-        now_ms = self._ports.clock.monotonic_ms()
-        due = self._ports.options.anti_entropy_interval_ms > 0 or bool(self._bootstrap.partitions) or self._urgent()
-        idle = self._exchange is None and not self._held and not self._read_only_mode.reason
-        if due and idle and now_ms >= self._due_ms:
-            peers = self._partners()
-            if not peers:
-                return
-            peer, wanted = next(self._awaited(peers), (peers[0], None))
-            # Should it end by an error, the next one comes all the same.
-            self._due_ms = now_ms + (self._ports.options.anti_entropy_interval_ms or UNREADY_DELAY_MS)
-            run(self.exchange_with(peer, self.exchange(peer, self.note, wanted=wanted, periodic=True)), self._ended)
+        now_ms, interval_ms = self._ports.clock.monotonic_ms(), self._ports.options.anti_entropy_interval_ms
+        is_needed = interval_ms > 0 or bool(self._bootstrap.partitions) or self._urgent()
+        is_idle = self._exchange is None and not self._held and not self._parts.read_only_mode.reason
+        if is_needed and is_idle and now_ms >= self._due_ms and (peers := self._partners()):
+            self._due_ms = now_ms + (interval_ms or UNREADY_DELAY_MS)  # In case the exchange raises.
+            exchange = self._next_exchange(peers)
+            run(self.exchange_with(exchange.peer, exchange), self._ended)
 
-    def _awaited(self, peers: list[int]) -> Iterator[tuple[int, dict[tuple[int, int], bool] | None]]:
-        """(peer, what a plan waits for that it has): then nothing else is compared with it."""
-        if self._plan_bootstrap.urgent and not self._bootstrap.partitions:
-            for peer in peers:
-                wanted = self._plan_bootstrap.wanted_of(peer)
-                if wanted:
-                    yield peer, wanted
+    def _next_exchange(self, peers: list[int]) -> Exchange:
+        return self.exchange(peers[0], self.note, periodic=True)
 
     def _partners(self) -> list[int]:
-        """The usable peers, first the one whose last exchange was longest ago.
-
-        One that is being filled asks for itself: twice as much at once would disturb the clients.
-        """
+        """The peers to compare with, in order. A bootstrapping peer is left out: it begins its own exchanges."""
         usable = [m for m in self._view.other_numbers if self._peers.usable(m) and not self._delivers_to(m)]
         if not self._urgent():
             usable = [member for member in usable if member not in self._peers.detector.being_filled]
-        return sorted(usable, key=lambda member: self._turn_of.get(member, 0))
+        return sorted(usable, key=lambda member: self._last_with.get(member, 0))
 
     def _ended(self, figures: ExchangeFigures) -> None:
+        """Schedule the next periodic exchange."""
         delay_ms = self._jittered(float(self._ports.options.anti_entropy_interval_ms or UNREADY_DELAY_MS))
         if figures.unhashed:
             delay_ms = min(delay_ms, self._jittered(UNREADY_DELAY_MS))
-        if self._urgent() and not figures.unhashed:
+        has_new_peer = any(self._peers.usable(m) and m not in self._last_with for m in self._view.other_numbers)
+        if has_new_peer or figures.received + figures.sent >= MUCH_MOVED or (self._urgent() and not figures.unhashed):
             delay_ms = min(delay_ms, SOON_MS)
-        waits = any(self._peers.usable(member) and member not in self._turn_of for member in self._view.other_numbers)
-        if waits or figures.received + figures.sent >= MUCH_MOVED:
-            delay_ms = min(delay_ms, SOON_MS)
-        if any(peer not in self._turn_of for peer, _ in self._awaited(self._partners())):
-            delay_ms = 0.0  # Each once in a row; then there are pauses.
-            self._ports.scheduler.call_soon(self._begin_if_due)
         self._due_ms = self._ports.clock.monotonic_ms() + delay_ms
-
-
-def ranges_text(numbers: list[int]) -> str:
-    """[1, 2, 3, 7] → "1-3 7"; the numbers ascend."""
-    parts: list[list[int]] = []
-    for number in numbers:
-        if parts and parts[-1][1] == number - 1:
-            parts[-1][1] = number
-        else:
-            parts.append([number, number])
-    return " ".join(str(first) if first == last else f"{first}-{last}" for first, last in parts)

@@ -1,7 +1,7 @@
 """Stores a block of records from another node, with one look-up, one batch and one fsync.
 
 A plain record whose key is absent here needs no merge, and is stored as it came. It bypasses the cache, which holds no
-absent keys. All other records go through `NodeStorage.merge`, a few in each step: those whose key exists, registers,
+absent keys. All other records go through `Storage.merge`, a few in each step: those whose key exists, registers,
 collections, and every record while a bucket has an index.
 
 Invariant: nothing else runs between the look-up and the writes that rely on it, so no client's write is overwritten.
@@ -17,7 +17,7 @@ from quorate.base.limits import EXCHANGE_RECORDS_MAX
 from quorate.base.steps import Wait
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import record_of_peer
-from quorate.node.storage import NodeStorage
+from quorate.dynamo.versions.storage import Storage
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import digest_of, pack
 
@@ -30,7 +30,7 @@ Block = Sequence[tuple[bytes, bytes]]
 class BlockMerge:
     """One block on its way into the store."""
 
-    def __init__(self, view: ClusterView, storage: NodeStorage, block: Block) -> None:
+    def __init__(self, view: ClusterView, storage: Storage, block: Block) -> None:
         self._view = view
         self._storage = storage
         self._block = block
@@ -57,7 +57,7 @@ class BlockMerge:
 
     def _store_new(self) -> list[int]:
         """Queue the records that need no merge; returns the places of the others."""
-        commits, trees, note = self._storage.commits, self._storage.trees, self._storage.records.recent.note_merged
+        commits, trees, note = self._storage.commits, self._storage.trees, self._storage.values.note_new
         keys = [key for key, _ in self._block]
         try:
             held = self._held(keys)
@@ -83,7 +83,7 @@ class BlockMerge:
             if record is None or record.elements:
                 others.append(place)
                 continue
-            note(key, {}, record)
+            note(key, record)
             digest = digest_of(key, body)
             trees.update(key, digest)
             commits.put(key, pack(digest, 0, body), False, no_waiter, None)
@@ -94,7 +94,7 @@ class BlockMerge:
 
     def _merge(self, key: bytes, body: bytes) -> bool:
         bucket = self._view.bucket_of(key)
-        self._synced = self._synced or bucket.synced or (bucket.serialised and self._storage.registers.syncs_copy(body))
+        self._synced = self._synced or self._storage.must_sync_copy(bucket, body)
         try:
             self._storage.merge(key, body, bucket, no_waiter, None)
         except (PeerError, StorageError) as error:

@@ -48,8 +48,7 @@ from quorate.base.ports import Space, Witness
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.schemes import sources_awaited
 from quorate.dynamo.ring.view import ClusterView
-from quorate.node.peers.messages import StoreState
-from quorate.node.storage import NodeStorage
+from quorate.dynamo.versions.storage import Storage
 from quorate.storage.documents import opened, sealed
 
 log = logging.getLogger(__name__)
@@ -69,7 +68,7 @@ TOLD_INTERVAL_MS = 50.0
 class Bootstrap:
     """`partitions` and `owing` are empty in a healthy node: that is all that the hot path looks at."""
 
-    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, storage: NodeStorage) -> None:
+    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, storage: Storage) -> None:
         self._ports = ports
         self._view = view
         self._peers = peers
@@ -99,7 +98,6 @@ class Bootstrap:
         """Ask a peer once more what there is to be had from it."""
         self.wake: Callable[[], None] = lambda: None
         """Have anti-entropy begin its next exchange without waiting for its interval."""
-        storage.records.arrivals.may_lack_writes = self.may_lack_writes
 
     def restore(self) -> None:
         """At start: begin if the store is new, was set back, or may lack writes; go on if a former incarnation did not
@@ -182,12 +180,12 @@ class Bootstrap:
 
     def holds_back(self, partition: int, n: int) -> bool:
         """Is this node's copy of a partition being filled, for buckets with `n` replicas?"""
-        return partition in self.partitions and (n > 1 or bool(self._view.region_of))
+        return partition in self.partitions and (n > 1 or self._view.has_regions)
 
-    def on_state(self, peer: int, state: StoreState) -> None:
+    def on_state(self, peer: int, is_empty: bool, keeps_hints_for: list[int]) -> None:
         """`peer` has connected, or was asked again, and says what there is to be had from it."""
         # What other regions have written was not promised to readers here.
-        if self._ports.number in state.keeps_hints_for and self._view.is_near(peer):
+        if self._ports.number in keeps_hints_for and self._view.is_near(peer):
             if not self.owing:
                 self._ports.scheduler.call_later(OWING_INTERVAL_MS, self._ask_again)
             self.owing[peer] = True
@@ -196,7 +194,7 @@ class Bootstrap:
         self.urgent = bool(self.partitions)
         if not self.partitions:
             return
-        if state.empty:
+        if is_empty:
             self._empty_peers[peer] = True
         if all(number in self._empty_peers for number in self._view.other_numbers):
             self.give_up()

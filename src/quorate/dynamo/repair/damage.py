@@ -15,9 +15,7 @@ from __future__ import annotations
 
 import logging
 
-from quorate.base.node_ports import Ports
-from quorate.dynamo.ring.view import ClusterView
-from quorate.node.storage import NodeStorage
+from quorate.dynamo.parts import Parts
 
 log = logging.getLogger(__name__)
 
@@ -25,13 +23,13 @@ log = logging.getLogger(__name__)
 class Damage:
     """The damaged records of this node, and with whom it has been compared without them."""
 
-    def __init__(self, ports: Ports, view: ClusterView, storage: NodeStorage) -> None:
-        self._ports = ports
-        self._view = view
-        self._storage = storage
+    def __init__(self, parts: Parts) -> None:
+        self._ports = parts.ports
+        self._view = parts.view
+        self._storage = parts.storage
         self._at_begin: dict[int, list[bytes]] = {}
         """Partition → damaged keys that were known when the present exchange began."""
-        self._compared: dict[bytes, dict[int, bool]] = {}
+        self._compared: dict[bytes, set[int]] = {}
         """Damaged key → peers."""
 
     def on_exchange(self) -> None:
@@ -46,9 +44,9 @@ class Damage:
         """That exchange has found, or made, a partition equal here and at `peer`, for buckets with `n`."""
         for key in self._at_begin.get(partition, ()):
             if self._storage.trees.scheme_of(key) == n and self._storage.trees.counts_as_absent(key):
-                peers = self._compared.setdefault(key, {})
-                peers[peer] = True
-                if all(other in peers for other in self._view.placements_of(n)[partition].others):
+                peers = self._compared.setdefault(key, set())
+                peers.add(peer)
+                if peers.issuperset(self._view.placements_of(n)[partition].others):
                     del self._compared[key]
                     self._storage.records.remove_damaged(key)
                     self._ports.count("damaged_records_removed")

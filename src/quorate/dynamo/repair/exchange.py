@@ -1,29 +1,23 @@
-"""One exchange: this node and one peer compare what they share, and each gets what it lacks (SOSP 2007, §4.7).
+"""An exchange: this node and one peer compare the partitions that they share, and each gets what it lacks.
 
-1. All roots of the partitions that both replicate, in one message. Under load some differ for writes on their way, so
-   those that differ are compared once more after `SETTLE_MS`, and only what differs still is looked into.
-2. Per partition: sums level by level, of the children of differing nodes only, down to the leaves.
-3. Range by range: this node lists the keys and digests that it holds in the differing leaves; the peer answers with the
-   records that this node lacks or holds otherwise, and with the keys that it wants itself.
+1. This node sends the roots of all its trees in one message. Writes in flight make some differ, so it compares those
+   again after `SETTLE_MS`.
+2. For each partition that still differs, it descends the tree level by level to the leaves that differ.
+3. It lists the keys and digests that it holds in those leaves, one range at a time. The peer replies with its records
+   that differ, and with the keys that it wants. Sending whole leaves could move megabytes for one value.
 
-Records move whole and are merged as any replicated write is: an exchange mints no versions, so it brings back nothing
-that was overwritten. Limits on what clients may store do not apply.
+A *transfer* takes the same steps for a partition that is bootstrapping, with larger replies and at the pace of
+`base.admission.transfers`.
 
-A partition that is being filled takes the same steps as a *transfer*: the answers are larger
-blocks, and both sides work at the pace of `base.admission.transfers`.
-
-Invariants: one question is on the way for each lane, and at most
-`EXCHANGE_WRITES_IN_FLIGHT_MAX` writes; nothing assumes that a partition fits in memory or into one turn of the loop;
-whatever goes wrong ends the partition or the exchange, is counted, and is tried again in a later exchange. One bad
-record holds up no other, and neither does a bug that one partition brings out: the error is raised when
-the others were compared.
-Rejected: sending whole leaves (a leaf of large values moves megabytes for one of them).
+Invariants: memory and the work in one iteration of the event loop are bounded, however large a partition is. A bad
+record holds up no other record, and a failure in one partition no other partition. A later exchange tries them again.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain
 from typing import Any, Final, TypeVar
@@ -31,7 +25,6 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
-from quorate.base.keyspace import split_storage_key
 from quorate.base.limits import (
     EXCHANGE_BYTES_MAX,
     EXCHANGE_KEYS_MAX,
@@ -40,14 +33,10 @@ from quorate.base.limits import (
     EXCHANGE_RECORDS_PER_OPERATION,
     EXCHANGE_WRITES_IN_FLIGHT_MAX,
 )
-from quorate.base.node_ports import Ports
-from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.answers import answer
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.repair.blocks import BlockMerge
-from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.repair.leaf_scan import LeafScan
 from quorate.dynamo.repair.merkle import HashTree, children, widths
 from quorate.dynamo.repair.messages import (
@@ -60,152 +49,122 @@ from quorate.dynamo.repair.messages import (
     TreeSumsReply,
 )
 from quorate.dynamo.repair.reconcile import Entry, bounds_of_bucket
-from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import decode_record
-from quorate.net.messages import PeerMessage, Status
+from quorate.net.messages import PeerRequest, Status
 from quorate.net.waits import Wait, admission, pause, run, together
-from quorate.node.pages.layout import may_be_paged
-from quorate.node.storage import NodeStorage
 
 log = logging.getLogger(__name__)
 
 SETTLE_MS: Final = 1_000.0
-"""Longer than a write is usually on its way."""
+"""The wait before differing roots are compared again. Most writes reach all replicas in this time."""
 FILL_SETTLE_MS: Final = 20.0
-"""The same within a region during a transfer, which would otherwise wait a second for each of its sources."""
+"""The same wait for a transfer within a region, which would otherwise lose a second for each of its sources."""
 FILL_SETTLE_PARTITIONS_MIN: Final = 256
-"""In a ring with fewer, each partition is so large that the wait costs less than looking into one in vain."""
+"""Smaller rings always wait `SETTLE_MS`: their partitions are so large that a needless scan costs more."""
 FAR_LANES: Final = 32
-"""Partitions of a peer in another region that are looked into at a time: each question takes a long round trip."""
+"""The number of partitions compared concurrently with a peer in another region, where round trips are long."""
 FILL_LANES: Final = 4
-"""Partitions that are filled at a time, so that one side reads while the other writes."""
+"""The number of partitions transferred concurrently, so that one node reads while the other writes."""
 LISTED_KEYS_MIN: Final = 16
 FAR_LOOKS: Final = 4
-"""Looks at the roots, after the first, where writes are on their way for longer: to another region."""
+"""How often differing roots are compared again with a peer in another region, which writes take longer to reach."""
 EXCHANGE_TIMEOUT_MS: Final = 10_000
-"""For one answer: the peer may have to wait for admission."""
+"""The timeout of one request. It is long because the peer may have to wait for admission."""
 
 _NUMBER_BYTES: Final = 9
-"""What a digest or a sum takes on the wire."""
+"""The size of an encoded digest."""
 
 Reply = TypeVar("Reply", TreeRootsReply, TreeSumsReply, LeafKeysReply)
 
 
+@dataclass(slots=True)
+class PartitionFigures:
+    """The progress of an exchange in one partition of one scheme."""
+
+    n: int
+    partition: int
+    whole: bool
+    """False if the peer's own copy is still bootstrapping."""
+    is_transfer: bool = False
+    received: int = 0
+    sent: int = 0
+    left_out: int = 0
+    """The number of records that could not be moved."""
+    immovable: int = 0
+    """How many of the records left out are unreadable or too large, so that no exchange will ever move them."""
+
+
+@dataclass(slots=True)
 class ExchangeFigures:
-    """What came of an exchange, or so far."""
+    """The results of an exchange so far. A partition counts once for each scheme."""
 
-    __slots__ = (
-        "compared",
-        "differed",
-        "ended_because",
-        "failed",
-        "gone_through",
-        "payload_bytes",
-        "received",
-        "sent",
-        "shared",
-        "unhashed",
-    )
-
-    def __init__(self) -> None:
-        self.shared = 0
-        """Partitions to compare, those of each n by themselves."""
-        self.compared = 0
-        """Found equal, or made so."""
-        self.differed = 0
-        """Looked into: their roots differed for longer than a write is on its way."""
-        self.unhashed = 0
-        """Not compared because a tree is being rebuilt on either side."""
-        self.failed = 0
-        """Given up half-way."""
-        self.gone_through: list[PartitionFigures] = []
-        """Those that did not become equal, but for records that no exchange can move ever."""
-        self.received = 0
-        """Records that this node took from the peer."""
-        self.sent = 0
-        """Records that the peer took from this node."""
-        self.payload_bytes = 0
-        """Sums, keys, digests and records in both directions."""
-        self.ended_because = ""
-        """Why the exchange was given up as a whole; empty if it was not."""
+    shared: int = 0
+    """The number of partitions to compare."""
+    compared: int = 0
+    """The number of partitions that were found or made equal."""
+    differed: int = 0
+    """The number of partitions whose roots still differed after the wait."""
+    unhashed: int = 0
+    """The number of partitions that were skipped because a tree is being rebuilt on either node."""
+    failed: int = 0
+    equal_but_for_immovable: list[PartitionFigures] = field(default_factory=list)
+    received: int = 0
+    sent: int = 0
+    payload_bytes: int = 0
+    """The size of the sums, keys, digests and records in both directions."""
+    ended_because: str = ""
+    """Why the whole exchange was abandoned; empty if it was not."""
 
     @property
     def complete(self) -> bool:
         return not self.ended_because and self.compared == self.shared
 
 
-class PartitionFigures:
-    """One partition of one n in an exchange."""
-
-    __slots__ = ("fills", "immovable", "left_out", "n", "partition", "received", "sent", "whole")
-
-    def __init__(self, n: int, partition: int, whole: bool) -> None:
-        self.n = n
-        self.partition = partition
-        self.whole = whole
-        """Is the peer's copy whole? If not, it is being filled itself."""
-        self.fills = False
-        """Is this a transfer?"""
-        self.received = 0
-        self.sent = 0
-        self.left_out = 0
-        """Records that could not be moved, whatever the reason."""
-        self.immovable = 0
-        """Those among them that cannot be moved a second time either."""
-
-
 class _PartitionGivenUp(Exception):
-    """This partition cannot be compared now; the others may."""
+    """One partition cannot be compared now. The exchange continues with the others."""
 
 
 class _ExchangeGivenUp(Exception):
-    """The peer, or this node, takes no part any more."""
+    """The peer or this node can no longer take part in the exchange."""
 
 
 class Exchange:
-    """One pass over what this node shares with `peer`; of `bucket` only, unless that is empty."""
+    """Compares and repairs what this node shares with `peer`, once."""
 
     def __init__(
         self,
-        ports: Ports,
-        read_only_mode: ReadOnlyMode,
-        view: ClusterView,
-        peers: Peers,
-        load: Load,
-        storage: NodeStorage,
-        bootstrap: Bootstrap,
+        parts: Parts,
         peer: int,
         on_compared: Callable[[int, PartitionFigures], None],
+        needs_transfer: Callable[[int, int], bool],
         bucket: bytes = b"",
         wanted: Collection[tuple[int, int]] | None = None,
-        planned: Callable[[int, int], bool] = lambda n, partition: False,
         periodic: bool = False,
     ) -> None:
-        """`on_compared(peer, figures)` is called for each partition that was found equal or made so. `wanted`: compare
-        nothing but these (scheme, partition). `planned(scheme, partition)`: a plan waits until it is filled.
-        `periodic`: leave out what the peer is being filled with. It fetches that itself, as a transfer."""
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._load = load
-        self._peers = peers
-        self._storage = storage
-        self._bootstrap = bootstrap
-        self._peer = peer
+        """`on_compared(peer, figures)` is called for each partition that was found or made equal.
+
+        `bucket` limits the exchange to one stored bucket, and `wanted` to some (scheme, partition) pairs. A `periodic`
+        exchange skips the partitions that the peer is bootstrapping, since the peer fetches those itself.
+        """
+        self._parts = parts
+        self._ports = parts.ports
+        self._view = parts.view
+        self._load = parts.load
+        self._storage = parts.storage
+        self.peer = peer
+        self._on_compared = on_compared
+        self._needs_transfer = needs_transfer
         self._bucket = bucket
         self._wanted = wanted
-        self._planned = planned
         self._periodic = periodic
-        self._on_compared = on_compared
-        self.ring_version = view.version
-        self._leaf_count = storage.trees.leaf_count
-        self._unfilled: dict[int, None] = {}
-        """Partitions, of those that were compared last, whose copy is being filled at the peer."""
+        self.ring_version = parts.view.version
+        self._leaf_count = parts.storage.trees.leaf_count
+        self._incomplete_at_peer: set[int] = set()
+        self._in_progress: set[int] = set()
+        """The partitions whose differences are being repaired."""
         self.figures = ExchangeFigures()
-        self._partitions: dict[int, bool] = {}
-        """Those that are looked into: one, or several at a time over a long line."""
         self.stopped = False
-        """Set it to make the exchange end before its next step."""
+        """Set this to end the exchange before its next step."""
 
     async def run(self) -> ExchangeFigures:
         figures = self.figures
@@ -220,96 +179,91 @@ class Exchange:
         return figures
 
     def _shared(self, n: int) -> list[int]:
-        """Partitions whose buckets with this `n` both nodes hold."""
-        if self._storage.withheld.may_hold_any():
-            return []  # Buckets share their trees. The sweep hands over the others when this node has left.
+        """The partitions of scheme `n` that both nodes replicate, and that this exchange covers."""
+        if self._storage.withholds_records():
+            return []  # Withheld records share their trees with all others.
         return [
             partition
             for partition, placement in enumerate(self._view.placements_of(n))
             if placement.stores
-            and self._peer in placement.partners
-            and partition not in self._bootstrap.held_back
+            and self.peer in placement.partners
+            and partition not in self._parts.bootstrap.held_back
             and (self._wanted is None or (n, partition) in self._wanted)
         ]
 
     async def _compare(self, partitions: list[int], n: int) -> None:
         suspects = await self._differing(n, partitions)
-        far = not self._view.is_near(self._peer)
-        fills = any(self._fills(n, partition) for partition in suspects)
-        hurries = fills and not far and self._view.ring.partitions >= FILL_SETTLE_PARTITIONS_MIN
+        far = not self._view.is_near(self.peer)
+        transfers = any(self._needs_transfer(n, partition) for partition in suspects)
+        hurries = transfers and not far and self._view.ring.partitions >= FILL_SETTLE_PARTITIONS_MIN
         for _ in range(FAR_LOOKS if far else 1):
             if suspects:
                 await pause(self._ports, FILL_SETTLE_MS if hurries else SETTLE_MS)
                 suspects = await self._differing(n, suspects)
         if suspects:
-            # Others may be filling the same node: each begins somewhere else.
+            # Other nodes may be repairing the same peer, so each begins at a random partition.
             first = self._ports.rng.below(len(suspects))
             suspects = suspects[first:] + suspects[:first]
         errors: list[Exception] = []
-        lanes = [self._lane(n, suspects, errors) for _ in range(FAR_LANES if far else FILL_LANES if fills else 1)]
-        await together(Wait(partial(run, lane)) for lane in lanes)
+        lanes = FAR_LANES if far else FILL_LANES if transfers else 1
+        await together(Wait(partial(run, self._lane(n, suspects, errors))) for _ in range(lanes))
         if errors:
             raise next((error for error in errors if isinstance(error, _ExchangeGivenUp)), errors[0])
 
-    def _fills(self, n: int, partition: int) -> bool:
-        return partition in self._bootstrap.partitions or self._planned(n, partition)
-
     def _is_nearly_empty(self, n: int, partition: int) -> bool:
-        """True if it is being filled, and has so few records that listing them all is the cheapest comparison."""
+        """True if a partition to transfer has so few records here that listing them is the cheapest comparison."""
         trees = self._storage.trees
-        if not (self._fills(n, partition) and trees.ready(partition, n)):
+        if not (self._needs_transfer(n, partition) and trees.ready(partition, n)):
             return False
         return 2 * trees.tree(partition, n).leaves.count(0) > self._leaf_count
 
     async def _lane(self, n: int, suspects: list[int], errors: list[Exception]) -> None:
-        """Look into one of `suspects` after the other, until there are none left, or the exchange cannot go on."""
+        """Repair one partition of `suspects` after another. Concurrent lanes share both lists."""
         while suspects and not any(isinstance(error, _ExchangeGivenUp) for error in errors):
             partition = suspects.pop(0)
             self.figures.differed += 1
-            self._partitions[partition] = True
+            self._in_progress.add(partition)
             try:
                 await self._look_into(self._figures_of(n, partition))
             except _PartitionGivenUp as reason:
                 self.figures.failed += 1
-                log.debug("partition %d was not compared with #%d to its end: %s", partition, self._peer, reason)
+                log.debug("partition %d was not compared with #%d to its end: %s", partition, self.peer, reason)
             except Exception as error:
                 errors.append(error)
-            del self._partitions[partition]
+            self._in_progress.remove(partition)
 
     async def _differing(self, n: int, partitions: list[int]) -> list[int]:
-        """Those whose roots differ; what is equal is noted, what is not ready counted."""
+        """Compare the roots of `partitions`. Records those that are equal, and returns those to repair."""
         trees = self._storage.trees
         ready = [partition for partition in partitions if trees.ready(partition, n)]
         self.figures.unhashed += len(partitions) - len(ready)
         if not ready:
             return []
         roots = _packed([trees.root(partition, n) for partition in ready])
-        reply = await self._ask(
-            lambda number: TreeRoots(number, EXCHANGE_TIMEOUT_MS, self.ring_version, n, ready, roots), TreeRootsReply
-        )
+        reply = await self._ask(TreeRootsReply, TreeRoots, n, ready, roots)
         self.figures.payload_bytes += len(roots) + 3 * (len(ready) + len(reply.differing) + len(reply.unhashed))
-        differing, unhashed = dict.fromkeys(reply.differing), dict.fromkeys(reply.unhashed)
+        differing, unhashed = set(reply.differing), set(reply.unhashed)
         self.figures.unhashed += len(unhashed)
-        self._unfilled = dict.fromkeys(reply.unfilled)
+        self._incomplete_at_peer = set(reply.unfilled)
         for partition in ready:
             if partition not in differing and partition not in unhashed:
                 self._equal(self._figures_of(n, partition))
-        return [partition for partition in ready if partition in differing and not self._peer_fetches(n, partition)]
+        return [partition for partition in ready if partition in differing and not self._is_left_to_peer(n, partition)]
 
-    def _peer_fetches(self, n: int, partition: int) -> bool:
-        return self._periodic and partition in self._unfilled and not self._fills(n, partition)
+    def _is_left_to_peer(self, n: int, partition: int) -> bool:
+        return self._periodic and partition in self._incomplete_at_peer and not self._needs_transfer(n, partition)
 
     def _figures_of(self, n: int, partition: int) -> PartitionFigures:
-        return PartitionFigures(n, partition, partition not in self._unfilled)
+        return PartitionFigures(n, partition, partition not in self._incomplete_at_peer)
 
     def _equal(self, found: PartitionFigures) -> None:
         self.figures.compared += 1
-        self._on_compared(self._peer, found)
+        self._on_compared(self.peer, found)
 
     # --- one partition ---
 
     async def _look_into(self, found: PartitionFigures) -> None:
-        found.fills = self._fills(found.n, found.partition)
+        found.is_transfer = self._needs_transfer(found.n, found.partition)
         leaves: list[int] = []
         every_leaf = self._is_nearly_empty(found.n, found.partition)
         if not every_leaf:
@@ -317,17 +271,17 @@ class Exchange:
             leaves = list(range(self._leaf_count)) if is_empty else await self._differing_leaves(found)
         after, limit = b"", b""
         if self._bucket:
-            after, limit = bounds_of_bucket(found.partition, self._view.bucket_epochs.live(self._bucket))
+            after, limit = bounds_of_bucket(found.partition, self._bucket)
         keys_max = EXCHANGE_KEYS_MAX
         while leaves or every_leaf:
             after, used = await self._reconcile(found, leaves, after, limit, keys_max)
-            if found.fills:  # Keys beyond the end of the answer were listed in vain.
+            if found.is_transfer:  # Keys beyond the end of the answer were listed in vain.
                 keys_max = min(EXCHANGE_KEYS_MAX, max(LISTED_KEYS_MIN, 2 * used))
             if after == limit:
                 break
         if found.left_out:
             if found.left_out == found.immovable and not self._bucket:
-                self.figures.gone_through.append(found)
+                self.figures.equal_but_for_immovable.append(found)
             raise _PartitionGivenUp(f"{found.left_out} of its records could not be repaired")
         self._equal(found)
 
@@ -341,35 +295,36 @@ class Exchange:
         for width in widths(self._leaf_count):
             asked = children(nodes, above, width)
             sums = _packed(self._tree(found).sums(width, asked))
-            reply = await self._ask(_sums_question(self.ring_version, found, width, asked, sums), TreeSumsReply)
+            reply = await self._ask(TreeSumsReply, TreeSums, found.n, found.partition, width, asked, sums)
             self.figures.payload_bytes += len(sums) + 3 * (len(asked) + len(reply.differing))
-            differing = dict.fromkeys(reply.differing)
+            differing = set(reply.differing)
             above, nodes = width, [number for number in asked if number in differing]
         return nodes
 
     async def _reconcile(
         self, found: PartitionFigures, leaves: list[int], after: bytes, limit: bytes, keys_max: int
     ) -> tuple[bytes, int]:
-        """One question and what follows from it: (how far it went, how many listed keys it covered)."""
+        """Repair the next range of keys. Returns where it ends, and how many of the listed keys were in it."""
         entries: list[Entry] = []
 
         def see(key: bytes, digest: int, body: bytes) -> bool:
             entries.append((key, digest))
             return len(entries) < keys_max
 
-        scan = LeafScan(self._ports, self._load, self._storage, found.n, found.partition, leaves, found.fills)
+        scan = LeafScan(self._parts, found.n, found.partition, leaves, found.is_transfer)
         try:
             upto = await scan.go_through(after, limit, see)
         except StorageError as error:
             raise _ExchangeGivenUp(f"this node's disk: {error}") from error
-        reply = await self._ask(_keys_question(self.ring_version, found, leaves, after, upto, entries), LeafKeysReply)
+        request = FillKeys if found.is_transfer else LeafKeys
+        reply = await self._ask(LeafKeysReply, request, found.n, found.partition, leaves, after, upto, entries)
         inside = reply.covered.startswith(found.partition.to_bytes(2, "big"))
         if reply.covered and (not inside or reply.covered <= after or (upto and reply.covered > upto)):
             raise _ExchangeGivenUp("the peer answered beyond what it was asked")
         self.figures.payload_bytes += sum(len(key) + _NUMBER_BYTES for key, _ in entries) + 2 * len(leaves)
         size_bytes = sum(map(len, chain.from_iterable(reply.records)))
         self.figures.payload_bytes += size_bytes + sum(map(len, reply.wanted))
-        if found.fills:
+        if found.is_transfer:
             self._load.transfers.count_bytes(size_bytes)
         await self._take(found, reply.records)
         if reply.wanted:
@@ -377,11 +332,11 @@ class Exchange:
         return reply.covered or upto, sum(not reply.covered or key <= reply.covered for key, _ in entries)
 
     async def _take(self, found: PartitionFigures, records: list[tuple[bytes, bytes]]) -> None:
-        """Merge what the peer holds, and wait until it is as durable as its buckets demand."""
+        """Merge the peer's records, and wait until they are as durable as their buckets demand."""
         came_ms = self._ports.clock.monotonic_ms()
 
         async def step() -> None:
-            if found.fills:
+            if found.is_transfer:
                 await self._load.transfers.step()
             else:
                 await admission(self._ports, self._load.background, -(-len(block) // EXCHANGE_RECORDS_PER_OPERATION))
@@ -394,8 +349,8 @@ class Exchange:
         if len(block) < len(records):
             log.error("a peer sent records of another partition than %d, which was compared", found.partition)
         for key, body in block:
-            if may_be_paged(body):  # If this fails, so does the merge.
-                await self._storage.pages.fetched(self._peer, key, body)
+            if self._storage.values.may_have_pages(body):  # If the fetch fails, so does the merge.
+                await self._storage.values.fetch_pages(self.peer, key, body)
         merge = BlockMerge(self._view, self._storage, block)
         if block:
             await merge.run(step)
@@ -409,26 +364,26 @@ class Exchange:
     async def _give(
         self, found: PartitionFigures, wanted: list[bytes], listed: dict[bytes, int], received: dict[bytes, bytes]
     ) -> None:
-        """Send the peer what it wants of what was listed, as ordinary writes."""
+        """Send the peer the `wanted` records as ordinary writes, but only those that this node has `listed`."""
         keys = [key for key in wanted if key in listed]
         while keys:
             count = min(len(keys), EXCHANGE_WRITES_IN_FLIGHT_MAX)
             await admission(self._ports, self._load.background, -(-count // EXCHANGE_RECORDS_PER_OPERATION))
             self._check_still_on()
-            batch: list[Wait[bool]] = []
+            batch: list[Wait[Any]] = []
             size_bytes = 0
             try:
-                # What is read here may be of this very turn: no peer may know it before this node's log does.
+                # A peer must not get a write that is still queued here, and that a crash could undo.
                 self._storage.commits.flush()
                 while keys and len(batch) < EXCHANGE_WRITES_IN_FLIGHT_MAX and size_bytes < EXCHANGE_BYTES_MAX:
                     key = keys.pop(0)
                     body = self._body_to_send(found, key, received)
                     if body:
-                        batch.append(self._sent(key, body))
+                        batch.append(self._request(Write, key, body, self._view.bucket_of(key).flags))
                         size_bytes += len(key) + len(body)
             except StorageError as error:
                 raise _ExchangeGivenUp(f"this node's disk: {error}") from error
-            accepted = await together(batch)
+            accepted = [isinstance(one, WriteReply) and one.status == Status.OK for one in await together(batch)]
             found.sent += sum(accepted)
             self.figures.sent += sum(accepted)
             self.figures.payload_bytes += size_bytes
@@ -436,7 +391,7 @@ class Exchange:
                 raise _PartitionGivenUp("the peer did not take what it wanted")
 
     def _body_to_send(self, found: PartitionFigures, key: bytes, received: dict[bytes, bytes]) -> bytes:
-        """The record to send; empty if there is none, or none that the peer lacks. Raises `StorageError`."""
+        """The encoded record of `key`; empty if it cannot be sent, or the peer has it. Raises `StorageError`."""
         try:
             stored = self._storage.records.read_written(key)
         except DamagedRecord:
@@ -453,7 +408,7 @@ class Exchange:
         try:
             decode_record(stored[2])
         except msgspec.DecodeError as error:
-            # It would cost the connection, with everything else that is on it.
+            # The peer would close the connection on receiving it.
             found.left_out += 1
             found.immovable += 1
             self._ports.count("records_not_repaired")
@@ -461,41 +416,30 @@ class Exchange:
             return b""
         return stored[2]
 
-    def _sent(self, key: bytes, body: bytes) -> Wait[bool]:
-        """Send one record; was it taken?"""
-        flags = self._view.bucket(split_storage_key(key)[1]).flags
-        version = self.ring_version
-        asked = answer(
-            self._peers,
-            self._peer,
-            lambda number: Write(number, EXCHANGE_TIMEOUT_MS, version, key, body, flags),
-            EXCHANGE_TIMEOUT_MS,
-        )
-
-        def start(resume: Callable[[bool], None]) -> None:
-            asked.start(lambda reply: resume(isinstance(reply, WriteReply) and reply.status == Status.OK))
-
-        return Wait(start)
-
-    # --- questions ---
+    # --- requests ---
 
     def _check_still_on(self) -> None:
         if self.stopped:
             raise _ExchangeGivenUp("this node stops")
-        if self._read_only_mode.reason:
-            raise _ExchangeGivenUp("this node is fenced")
+        if self._parts.read_only_mode.reason:
+            raise _ExchangeGivenUp("this node is in read-only mode")
         if self._view.version != self.ring_version:
             raise _ExchangeGivenUp("the ring has changed")
-        if any(partition in self._bootstrap.held_back for partition in self._partitions):
+        if any(partition in self._parts.bootstrap.held_back for partition in self._in_progress):
             raise _PartitionGivenUp("this node's copy turned out to be an old one")
 
-    async def _ask(self, question: Callable[[int], PeerMessage], kind: type[Reply]) -> Reply:
-        """The peer's answer, if it is one. Raises `_PartitionGivenUp`, `_ExchangeGivenUp`."""
+    def _request(self, kind: Callable[..., PeerRequest], *fields: object) -> Wait[Any]:
+        """Send the peer a request of this `kind`, and wait for its reply, or None if none comes in time."""
+        version, timeout_ms = self.ring_version, EXCHANGE_TIMEOUT_MS
+        return answer(self._parts.peers, self.peer, lambda id: kind(id, timeout_ms, version, *fields), timeout_ms)
+
+    async def _ask(self, expected: type[Reply], kind: Callable[..., PeerRequest], *fields: object) -> Reply:
+        """The peer's successful reply to a request. Raises `_PartitionGivenUp`, `_ExchangeGivenUp`."""
         self._check_still_on()
-        reply: Any = await answer(self._peers, self._peer, question, EXCHANGE_TIMEOUT_MS)
+        reply = await self._request(kind, *fields)
         self._check_still_on()
-        if not isinstance(reply, kind):
-            connected = self._ports.transport.connected(self._peer)
+        if not isinstance(reply, expected):
+            connected = self._ports.transport.connected(self.peer)
             raise _ExchangeGivenUp("no answer in time" if connected else "the connection was lost")
         if reply.status == Status.OK:
             return reply
@@ -506,20 +450,6 @@ class Exchange:
         raise _ExchangeGivenUp(f"the peer answers with the unknown status {reply.status}")
 
 
-def _sums_question(
-    ring_version: int, found: PartitionFigures, width: int, nodes: list[int], sums: bytes
-) -> Callable[[int], PeerMessage]:
-    n, partition = found.n, found.partition
-    return lambda number: TreeSums(number, EXCHANGE_TIMEOUT_MS, ring_version, n, partition, width, nodes, sums)
-
-
-def _keys_question(
-    ring_version: int, found: PartitionFigures, leaves: list[int], after: bytes, upto: bytes, entries: list[Entry]
-) -> Callable[[int], PeerMessage]:
-    n, partition, kind = found.n, found.partition, FillKeys if found.fills else LeafKeys
-    return lambda number: kind(number, EXCHANGE_TIMEOUT_MS, ring_version, n, partition, leaves, after, upto, entries)
-
-
 def _packed(sums: Sequence[int]) -> bytes:
-    """8 bytes each, big-endian."""
+    """Encode sums as 8 bytes each, big-endian."""
     return b"".join(total.to_bytes(8, "big") for total in sums)

@@ -1,11 +1,7 @@
-"""The answering side of an exchange: compares a peer's sums and listings with what this node holds.
+"""Answers the requests of an exchange: compares a peer's sums and key lists with what this node holds.
 
-Stateless between messages: each question says all there is to know, so a peer that dies, or asks twice, leaves
-nothing behind. What takes longer than a turn of the loop (going through a partition) is bounded for each question and
-for all of them together, and paced like all background work.
-
-What a peer claims is checked before it is used; nothing that it says can make this side look at more than one
-partition or answer with more than `EXCHANGE_BYTES_MAX` and one record.
+It keeps no state between messages, so a peer that dies or asks twice leaves nothing behind. No request can make it scan
+more than one partition, or reply with more than `EXCHANGE_BYTES_MAX` and one record.
 """
 
 from __future__ import annotations
@@ -24,10 +20,7 @@ from quorate.base.limits import (
     EXCHANGE_RECORDS_MAX,
     EXCHANGE_RECORDS_PER_OPERATION,
 )
-from quorate.base.node_ports import Ports
-from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.repair.bootstrap import Bootstrap
+from quorate.dynamo.parts import Parts
 from quorate.dynamo.repair.leaf_scan import LeafScan
 from quorate.dynamo.repair.merkle import widths
 from quorate.dynamo.repair.messages import (
@@ -40,13 +33,8 @@ from quorate.dynamo.repair.messages import (
     TreeSumsReply,
 )
 from quorate.dynamo.repair.reconcile import Comparison, check_listing
-from quorate.dynamo.ring.view import ClusterView
 from quorate.net.messages import Status
 from quorate.net.waits import admission, run
-from quorate.node.membership.current_ring import CurrentRing
-from quorate.node.membership.plans.bootstrap import PlanBootstrap
-from quorate.node.pages.layout import may_be_paged
-from quorate.node.storage import NodeStorage
 
 log = logging.getLogger(__name__)
 
@@ -54,31 +42,26 @@ _Question = TreeRoots | TreeSums | LeafKeys
 
 
 class ExchangeResponder:
-    """Handlers of TreeRoots, TreeSums, LeafKeys and FillKeys."""
+    """Handles `TreeRoots`, `TreeSums`, `LeafKeys` and `FillKeys`."""
 
     def __init__(
-        self,
-        ports: Ports,
-        read_only_mode: ReadOnlyMode,
-        view: ClusterView,
-        load: Load,
-        rings: CurrentRing,
-        storage: NodeStorage,
-        bootstrap: Bootstrap,
-        plan_bootstrap: PlanBootstrap,
-        delivers_to: Callable[[int], bool],
+        self, parts: Parts, delivers_to: Callable[[int], bool], is_incomplete: Callable[[int, int], bool]
     ) -> None:
-        """As long as this node `delivers_to(peer)` hints, that peer is told to come back later."""
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._load = load
-        self._storage = storage
-        self._rings = rings
-        self._bootstrap = bootstrap
-        self._plan_bootstrap = plan_bootstrap
+        """A peer that is receiving hints from this node (`delivers_to`) must come back later.
+
+        `is_incomplete(scheme, partition)` is true while this node's copy is bootstrapping.
+        """
+        self._parts = parts
+        self._ports = parts.ports
+        self._view = parts.view
+        self._storage = parts.storage
         self._delivers_to = delivers_to
+        self._is_incomplete = is_incomplete
         self._answering = 0
+        dispatch = parts.peers.dispatch
+        dispatch.register({TreeRoots: self.on_tree_roots, TreeSums: self.on_tree_sums})
+        dispatch.register(dict.fromkeys((LeafKeys, FillKeys), self.on_leaf_keys))
+        dispatch.register(dict.fromkeys((TreeRootsReply, TreeSumsReply, LeafKeysReply), dispatch.on_reply))
 
     def on_tree_roots(self, member: int, message: TreeRoots, age_ms: float) -> None:
         if self._expired(message, age_ms):
@@ -87,8 +70,8 @@ class ExchangeResponder:
         if len(roots) != 8 * len(partitions):
             raise PeerError("a peer compared partitions without one root for each")
         _check_numbers(partitions, self._view.ring.partitions)
-        if message.ring_version != self._view.version and self._rings.admits(member, message, age_ms) is None:
-            return  # It is answered when this node goes by that ring, too: a plan waits for it.
+        if message.ring_version != self._view.version and self._parts.rings.admits(member, message, age_ms) is None:
+            return  # The request is delivered again when this node has the newer ring.
         status = self._refusal(message)
         busy = self._delivers_to(member)
         differing: list[int] = []
@@ -98,11 +81,9 @@ class ExchangeResponder:
             for place, partition in enumerate(partitions):
                 if busy or self._partition_status(message.n, partition) != Status.OK:
                     unhashed.append(partition)
-                elif self._storage.trees.root(partition, message.n) != int.from_bytes(
-                    roots[8 * place : 8 * place + 8], "big"
-                ):
+                elif self._storage.trees.root(partition, message.n) != _sum_at(roots, place):
                     differing.append(partition)
-            unfilled = [partition for partition in partitions if self._is_being_filled(partition, message.n)]
+            unfilled = [partition for partition in partitions if self._is_incomplete(message.n, partition)]
         self._ports.transport.send(member, TreeRootsReply(message.id, status, differing, unhashed, unfilled))
 
     def on_tree_sums(self, member: int, message: TreeSums, age_ms: float) -> None:
@@ -118,11 +99,7 @@ class ExchangeResponder:
         differing: list[int] = []
         if status == Status.OK:
             mine = self._storage.trees.tree(message.partition, message.n).sums(message.width, nodes)
-            differing = [
-                number
-                for place, number in enumerate(nodes)
-                if mine[place] != int.from_bytes(sums[8 * place : 8 * place + 8], "big")
-            ]
+            differing = [node for place, node in enumerate(nodes) if mine[place] != _sum_at(sums, place)]
         self._ports.transport.send(member, TreeSumsReply(message.id, status, differing))
 
     def on_leaf_keys(self, member: int, message: LeafKeys, age_ms: float) -> None:
@@ -135,7 +112,7 @@ class ExchangeResponder:
         status = self._refusal(message)
         if status == Status.OK and not self._is_replica(message.n, message.partition):
             status = Status.NOT_REPLICA
-        if status == Status.OK and message.partition in self._bootstrap.held_back:
+        if status == Status.OK and message.partition in self._parts.bootstrap.held_back:
             status = Status.NOT_READY
         if status == Status.OK and self._answering >= EXCHANGE_ANSWERS_MAX:
             status = Status.OVERLOADED
@@ -151,13 +128,13 @@ class ExchangeResponder:
         run(self._compare(message), done)
 
     async def _compare(self, message: LeafKeys) -> LeafKeysReply:
-        """Go through this node's records of the range, until the answer is full."""
+        """Compare this node's records in the range with the peer's list, until the reply is full."""
         comparison = Comparison(message.entries)
         records: list[tuple[bytes, bytes]] = []
         size_bytes = 0
-        fills = isinstance(message, FillKeys)
-        bytes_max = BLOCK_BYTES_MAX if fills else EXCHANGE_BYTES_MAX
-        count_max = BLOCK_RECORDS_MAX if fills else EXCHANGE_RECORDS_MAX
+        is_transfer = isinstance(message, FillKeys)
+        bytes_max = BLOCK_BYTES_MAX if is_transfer else EXCHANGE_BYTES_MAX
+        count_max = BLOCK_RECORDS_MAX if is_transfer else EXCHANGE_RECORDS_MAX
 
         def see(key: bytes, digest: int, body: bytes) -> bool:
             nonlocal size_bytes
@@ -168,19 +145,20 @@ class ExchangeResponder:
                     return True
                 records.append((key, body))
                 size_bytes += len(key) + len(body)
-                if len(records) >= EXCHANGE_RECORDS_MAX and may_be_paged(body):
-                    return False  # The asker has only a limited time to fetch the pages of an answer.
+                if len(records) >= EXCHANGE_RECORDS_MAX and self._storage.values.may_have_pages(body):
+                    return False  # The peer has only a limited time to fetch the pages of a reply.
             return size_bytes < bytes_max and len(records) < count_max
 
-        scan = LeafScan(self._ports, self._load, self._storage, message.n, message.partition, message.leaves, fills)
+        scan = LeafScan(self._parts, message.n, message.partition, message.leaves, is_transfer)
         try:
             covered = await scan.go_through(message.after, message.upto, see)
         except StorageError:
             return LeafKeysReply(message.id, Status.FENCED, [], [], b"")
-        if fills:
-            self._load.transfers.count_bytes(size_bytes)
+        if is_transfer:
+            self._parts.load.transfers.count_bytes(size_bytes)
         else:
-            await admission(self._ports, self._load.background, -(-len(records) // EXCHANGE_RECORDS_PER_OPERATION))
+            operations = -(-len(records) // EXCHANGE_RECORDS_PER_OPERATION)
+            await admission(self._ports, self._parts.load.background, operations)
         if covered == message.upto:
             covered = b""
         return LeafKeysReply(message.id, Status.OK, records, comparison.wanted(covered), covered)
@@ -192,27 +170,28 @@ class ExchangeResponder:
         return True
 
     def _refusal(self, message: _Question) -> Status:
-        """Why this node takes no part in an exchange at all; or OK."""
+        """The reason why this node takes no part in the exchange, or OK."""
         if message.ring_version != self._view.version:
             return Status.STALE_RING
-        return Status.FENCED if self._read_only_mode.broken or self._storage.withheld.may_hold_any() else Status.OK
+        return Status.FENCED if self._parts.read_only_mode.broken or self._storage.withholds_records() else Status.OK
 
     def _is_replica(self, n: int, partition: int) -> bool:
         placements = self._view.placements_of(n)
         return 0 <= partition < len(placements) and placements[partition].stores
 
-    def _is_being_filled(self, partition: int, n: int) -> bool:
-        return self._bootstrap.holds_back(partition, n) or self._plan_bootstrap.is_new_in(partition, n)
-
     def _partition_status(self, n: int, partition: int) -> Status:
         if not self._is_replica(n, partition):
             return Status.NOT_REPLICA
-        ready = self._storage.trees.ready(partition, n) and partition not in self._bootstrap.held_back
+        ready = self._storage.trees.ready(partition, n) and partition not in self._parts.bootstrap.held_back
         return Status.OK if ready else Status.NOT_READY
 
 
+def _sum_at(sums: bytes, place: int) -> int:
+    return int.from_bytes(sums[8 * place : 8 * place + 8], "big")
+
+
 def _check_numbers(numbers: list[int], count: int) -> None:
-    """Raise `PeerError` unless `numbers` ascend and are below `count`: which also bounds how many there are."""
+    """Raise `PeerError` unless `numbers` ascend and are below `count`. This also bounds how many there are."""
     last = -1
     for number in numbers:
         if not last < number < count:

@@ -18,13 +18,11 @@ from quorate.base.limits import (
     SCAN_CHUNK_RECORDS,
     SCAN_RECORDS_PER_OPERATION,
 )
-from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.load import Load
+from quorate.dynamo.parts import Parts
 from quorate.dynamo.repair.merkle import leaf_of
 from quorate.dynamo.repair.reconcile import range_of_partition
 from quorate.net.waits import admission, pause
-from quorate.node.storage import NodeStorage
 from quorate.storage.envelope import unpack
 
 See = Callable[[bytes, int, bytes], bool]
@@ -34,19 +32,15 @@ See = Callable[[bytes, int, bytes], bool]
 class LeafScan:
     """Some leaves of the tree of one partition and one n. Leaf numbers are within the tree."""
 
-    __slots__ = ("_fills", "_leaves", "_load", "_n", "_partition", "_ports", "_storage")
-
-    def __init__(
-        self, ports: Ports, load: Load, storage: NodeStorage, n: int, partition: int, leaves: Sequence[int], fills: bool
-    ) -> None:
-        """`fills`: the scan is part of a transfer, and not of other background work. Empty `leaves` then mean all."""
-        self._ports = ports
-        self._load = load
-        self._storage = storage
+    def __init__(self, parts: Parts, n: int, partition: int, leaves: Sequence[int], is_transfer: bool) -> None:
+        """A transfer has its own pace, and empty `leaves` then mean all leaves."""
+        self._ports = parts.ports
+        self._load = parts.load
+        self._storage = parts.storage
         self._n = n
         self._partition = partition
-        self._fills = fills
-        self._leaves = frozenset(leaves) if leaves or not fills else None
+        self._is_transfer = is_transfer
+        self._leaves = frozenset(leaves) if leaves or not is_transfer else None
 
     async def go_through(self, after: bytes, upto: bytes, see: See) -> bytes:
         """Show `see` the records above `after`, up to `upto` (empty: to the partition's end), in key order.
@@ -56,10 +50,10 @@ class LeafScan:
         """
         looked_at = 0
         while looked_at < EXCHANGE_SCANNED_RECORDS_MAX:
-            if self._fills:
+            if self._is_transfer:
                 await self._load.transfers.step()
             count, last, more = self._chunk(after, upto, see)
-            if not self._fills:
+            if not self._is_transfer:
                 await admission(self._ports, self._load.background, 1 + count // SCAN_RECORDS_PER_OPERATION)
             if not last:
                 return upto
@@ -67,7 +61,7 @@ class LeafScan:
             after = last
             if not more:
                 break
-            if not self._fills:
+            if not self._is_transfer:
                 await pause(self._ports, 0)
         return after
 
@@ -76,7 +70,7 @@ class LeafScan:
         start, end = range_of_partition(self._partition)
         self._storage.commits.flush()
         leaves, leaf_count = self._leaves, self._storage.trees.leaf_count
-        count_max = BLOCK_RECORDS_MAX if self._fills else SCAN_CHUNK_RECORDS
+        count_max = BLOCK_RECORDS_MAX if self._is_transfer else SCAN_CHUNK_RECORDS
         count = size_bytes = 0
         prefix, is_compared = b"", False
         for key, stored in self._ports.engine.scan(

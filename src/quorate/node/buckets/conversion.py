@@ -10,28 +10,24 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial, reduce
-from typing import Any, Final, NamedTuple
+from itertools import chain
+from typing import Any, Final
 
 import msgspec
 
-from quorate.base.errors import DamagedRecord, StorageError
-from quorate.base.keyspace import bucket_prefixes, is_storage_key, prefix_end
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import bucket_prefixes, is_storage_key
 from quorate.base.limits import (
     BYTES_PER_MS_MIN,
-    HOLDS_ENTRIES_MAX,
     REQUEST_TIMEOUT_MAX_MS,
-    SCAN_CHUNK_BYTES,
     SCAN_RECORDS_PER_OPERATION,
 )
 from quorate.base.node_ports import Ports
-from quorate.base.ports import Space
 from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.gossip.answers import answer, answers
 from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
+from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
@@ -44,12 +40,12 @@ from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.plans.bootstrap import PlanBootstrap
 from quorate.node.membership.view import NodeView
 from quorate.node.pages.layout import may_be_paged
+from quorate.node.repair.streamer import Chunk, Copy, Pace, Range, RangeStreamer, range_of
 from quorate.node.retries.deduplication import attempts_in_doubt
 from quorate.node.retries.late_attempts import LateAttempts
 from quorate.node.storage import NodeStorage
-from quorate.node.tombstones.messages import HoldsAsk
+from quorate.node.tombstones.messages import HoldsReply
 from quorate.node.transactions.intent_types import Pending
-from quorate.storage.envelope import unpack
 
 log = logging.getLogger(__name__)
 
@@ -57,14 +53,6 @@ RETRY_MS: Final = 100.0
 DISK_RETRY_MS: Final = 5_000.0
 TIMEOUT_MS: Final = 2_000
 COPIES_IN_FLIGHT_MAX: Final = 32
-CHUNK_RECORDS: Final = HOLDS_ENTRIES_MAX
-
-
-class _Copy(NamedTuple):
-    key: bytes
-    digest: int
-    body: bytes
-    is_hint: bool = False
 
 
 class _PlanEnded(Exception):
@@ -89,8 +77,8 @@ class Conversion:
         self._ports = ports
         self._read_only_mode = read_only_mode
         self._view = view
-        self._peers = peers
-        self._load = load
+        self._background = load.background
+        self._streamer = RangeStreamer(Parts(ports, read_only_mode, view, peers, load, rings, storage, bootstrap))
         self._rings = rings
         self._storage = storage
         self._bootstrap = bootstrap
@@ -119,29 +107,30 @@ class Conversion:
 
     async def _walk(self, bucket: bytes, rank: RingRank) -> None:
         try:
-            await self._next_turn(rank, 0)
+            await self._wait_to_continue(rank, 0)
             while not await self._spread_store(bucket, rank):
-                await self._next_turn(rank, DISK_RETRY_MS)
+                await self._wait_to_continue(rank, DISK_RETRY_MS)
         except _PlanEnded:
             return
         self._plan_bootstrap.on_converted(rank)
 
     async def _spread_store(self, bucket: bytes, rank: RingRank) -> bool:
         """False if the disk failed on the way. Raises `_PlanEnded`."""
+
+        async def pace(chunk: Chunk) -> None:
+            await admission(self._ports, self._background, chunk.count // SCAN_RECORDS_PER_OPERATION)
+            await self._wait_to_continue(rank, 0)
+
         try:
-            await self._spread_hints(rank)
-            start: bytes | None = b""
-            while start is not None:
-                copies, start = self._chunk(bucket, start)
-                await admission(self._ports, self._load.background, len(copies) // SCAN_RECORDS_PER_OPERATION)
-                await self._spread_all(await self._unsettled(copies, rank), rank)
-                await self._next_turn(rank, 0)
+            await self._spread_hints(rank, pace)
+            async for chunk in self._streamer.records(self._ranges(bucket), pace):
+                await self._spread_all(await self._unsettled(self._to_convert(chunk), rank), rank)
         except StorageError as error:
             log.error("the change of conflicts waits, because this node cannot read its records: %s", error)
             return False
         return True
 
-    async def _next_turn(self, rank: RingRank, delay_ms: float) -> None:
+    async def _wait_to_continue(self, rank: RingRank, delay_ms: float) -> None:
         """Wait at least `delay_ms`, and until this node may send its copies. Raises `_PlanEnded`."""
         await pause(self._ports, delay_ms)
         while self._rank == rank and (
@@ -155,87 +144,50 @@ class Conversion:
         view = self._view
         return is_storage_key(key, view.ring.partitions) and view.bucket_of(key).converting and not view.discards(key)
 
-    async def _spread_hints(self, rank: RingRank) -> None:
+    async def _spread_hints(self, rank: RingRank, pace: Pace) -> None:
         """Handoff leaves these hints alone: it could deliver one to a replica whose walk has passed the key."""
         hints = self._storage.hints
         while any(map(self._is_converted, hints.in_memory)):
-            await self._next_turn(rank, RETRY_MS)
+            await self._wait_to_continue(rank, RETRY_MS)
         for member in list(hints.by_replica):
-            after = b""
-            while page := hints.page(member, after, COPIES_IN_FLIGHT_MAX):
-                after = page[-1][0]
-                found = {pair: copy for pair in page if (copy := self._copy_in_hint(*pair))}
-                await self._spread_all(list(found.values()), rank)
-                await self._next_turn(rank, 0)
-                for pair in found:
-                    hints.remove_if_unchanged(*pair)
+            async for chunk in self._streamer.hints(member, pace=pace):
+                copies = self._to_convert(chunk)
+                await self._spread_all(copies, rank)
+                await self._wait_to_continue(rank, 0)
+                for copy in copies:
+                    self._streamer.remove(copy)
 
-    def _copy_in_hint(self, stored_key: bytes, stored: bytes) -> _Copy | None:
-        key = split_hint_key(stored_key)[1]
-        try:
-            body = unpack_hint(stored_key, stored).body
-            decode_record(body)
-        except (DamagedRecord, msgspec.DecodeError):
-            return None  # Handoff reports and removes it.
-        return _Copy(key, 0, body, is_hint=True) if self._is_converted(key) else None
+    def _ranges(self, bucket: bytes) -> Iterator[Range]:
+        for partition in range(self._view.ring.partitions):
+            prefixes = [partition.to_bytes(2, "big")] if bucket == DEFAULTS else bucket_prefixes(partition, bucket)
+            yield from map(range_of, prefixes)
 
-    def _chunk(self, bucket: bytes, start: bytes) -> tuple[list[_Copy], bytes | None]:
-        """The next records from `start`, and where to go on; None at the end. Raises `StorageError`."""
-        self._storage.commits.flush()
-        copies: list[_Copy] = []
-        count = size_bytes = 0
-        for begin, end in self._ranges(bucket, start):
-            for key, stored in self._ports.engine.scan(Space.DATA, begin, end):
-                if count >= CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
-                    return copies, key
-                count, size_bytes = count + 1, size_bytes + len(stored)
-                if self._is_converted(key) and (copy := self._copy_in_record(key, stored)):
-                    copies.append(copy)
-            count += 1
-            if count >= CHUNK_RECORDS:
-                return copies, end
-        return copies, None
+    def _to_convert(self, chunk: Chunk) -> list[Copy]:
+        return [copy for copy in chunk.copies if self._is_converted(copy.key) and _is_record(copy.body)]
 
-    def _ranges(self, bucket: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
-        for partition in range(int.from_bytes(start[:2].ljust(2, b"\0"), "big"), self._view.ring.partitions):
-            for prefix in [partition.to_bytes(2, "big")] if bucket == DEFAULTS else bucket_prefixes(partition, bucket):
-                if start < prefix_end(prefix):
-                    yield max(start, prefix), prefix_end(prefix)
-
-    def _copy_in_record(self, key: bytes, stored: bytes) -> _Copy | None:
-        try:
-            digest, _, body = unpack(key, stored)
-            decode_record(body)
-        except DamagedRecord:
-            self._storage.records.on_damaged(key)
-            return None
-        except msgspec.DecodeError:
-            return None  # The sweep reports it.
-        return _Copy(key, digest, body)
-
-    async def _unsettled(self, copies: list[_Copy], rank: RingRank) -> list[_Copy]:
+    async def _unsettled(self, copies: list[Copy], rank: RingRank) -> list[Copy]:
         """The copies that some replica does not hold exactly, or that have to be rewritten."""
         found = {copy.key: copy for copy in copies if self._must_change(copy)}
-        shared: dict[int, list[_Copy]] = {}
+        shared: dict[int, list[Copy]] = {}
         for copy in copies:
             for member in self._view.placement_of(copy.key).all_replicas:
                 if member != self._ports.number:
                     shared.setdefault(member, []).append(copy)
         while shared:
             replies = await together(self._held_by(member, asked) for member, asked in shared.items())
-            for member, reply in zip(list(shared), replies, strict=True):
-                if reply is not None and reply.status == Status.OK:
+            for member, reply in chain.from_iterable(one.items() for one in replies):
+                if reply.status == Status.OK:
                     held = frozenset(reply.places)
                     found.update({copy.key: copy for at, copy in enumerate(shared.pop(member)) if at not in held})
-            await self._next_turn(rank, RETRY_MS if shared else 0)
+            await self._wait_to_continue(rank, RETRY_MS if shared else 0)
         return list(found.values())
 
-    def _must_change(self, copy: _Copy) -> bool:
+    def _must_change(self, copy: Copy) -> bool:
         return pending_in(copy.body) is not None or not self._is_settled(copy.key, copy.body)
 
-    def _held_by(self, member: int, copies: list[_Copy]) -> Wait[Any]:
-        entries, version = [(copy.key, copy.digest) for copy in copies], self._view.version
-        return answer(self._peers, member, lambda id: HoldsAsk(id, TIMEOUT_MS, version, entries), TIMEOUT_MS)
+    def _held_by(self, member: int, copies: list[Copy]) -> Wait[dict[int, HoldsReply]]:
+        entries = [(copy.key, copy.digest) for copy in copies]
+        return self._streamer.ask_holders([member], entries, self._view.version, TIMEOUT_MS)
 
     def _settled(self, key: bytes, body: bytes, now_ms: int) -> Record | None:
         """The record that `body` has to become. None: it is a register, which stays as it is and keeps its ballot."""
@@ -265,17 +217,17 @@ class Conversion:
             return False
         return self._rank == rank and await self._write(key, body, version)
 
-    async def _spread_all(self, copies: list[_Copy], rank: RingRank) -> None:
+    async def _spread_all(self, copies: list[Copy], rank: RingRank) -> None:
         while copies:
             batch, copies = copies[:COPIES_IN_FLIGHT_MAX], copies[COPIES_IN_FLIGHT_MAX:]
-            await admission(self._ports, self._load.background, len(batch))
-            await self._next_turn(rank, 0)
-            done = await together(_started(partial(self._spread, copy, rank)) for copy in batch)
+            await admission(self._ports, self._background, len(batch))
+            await self._wait_to_continue(rank, 0)
+            done: list[bool] = await together(Wait(partial(run, self._spread(copy, rank))) for copy in batch)
             if not all(done):
                 copies += [copy for copy, spread in zip(batch, done, strict=True) if not spread]
-                await self._next_turn(rank, RETRY_MS)
+                await self._wait_to_continue(rank, RETRY_MS)
 
-    async def _spread(self, copy: _Copy, rank: RingRank) -> bool:
+    async def _spread(self, copy: Copy, rank: RingRank) -> bool:
         """Merge `copy` into all replicas, and settle the result. False if that has to be repeated.
 
         The result is read after the merge, so of two members that spread one key, at least one sees both copies.
@@ -303,20 +255,20 @@ class Conversion:
             is_certain and self._rank == rank and await self._write_settled(key, encode_record(record), version, rank)
         )
 
-    def _refreshed(self, copy: _Copy) -> _Copy:
+    def _refreshed(self, copy: Copy) -> Copy:
         """The present form of a paged record: the pages of an earlier one may be gone. A hint keeps its pages."""
-        if copy.is_hint or not may_be_paged(copy.body):
+        if copy.hint is not None or not may_be_paged(copy.body):
             return copy
         try:
             stored = self._storage.records.read(copy.key, remember=False)
         except StorageError:
             return copy
-        return copy if stored is None else _Copy(copy.key, stored[0], stored[2])
+        return copy if stored is None else Copy(copy.key, stored[0], stored[2])
 
     async def _with_other_copies(self, key: bytes, body: bytes, version: int) -> bytes | None:
         """`body` merged with the records of all other replicas; None if one cannot be read now."""
         others = [member for member in self._view.placement_of(key).all_replicas if member != self._ports.number]
-        found = await answers(self._peers, others, lambda id: Read(id, TIMEOUT_MS, version, key, True), TIMEOUT_MS)
+        found = await self._streamer.fetch(others, key, version, TIMEOUT_MS)
         bodies = [reply.body for reply in found.values() if reply.body]
         if len(bodies) < len(others):
             return None
@@ -328,7 +280,7 @@ class Conversion:
         except StorageError:
             return None
 
-    async def _without_transactions(self, copy: _Copy, version: int) -> bytes | None:
+    async def _without_transactions(self, copy: Copy, version: int) -> bytes | None:
         """The register after its intent and marks are finished. The plan admits no new ones. None: try again."""
         body: bytes | None = copy.body
         if pending_in(copy.body) is not None:
@@ -344,19 +296,9 @@ class Conversion:
         all_replicas = bucket.placement_of(key).all_replicas
         others = [member for member in all_replicas if member != self._ports.number]
         timeout_ms = min(TIMEOUT_MS + len(body) // BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS)
-
-        def merge_here(resume: Callable[[bool], None]) -> None:
-            try:
-                self._storage.merge(key, body, bucket, lambda _, durable: resume(durable), None)
-            except StorageError:
-                resume(False)
-
-        if len(others) < len(all_replicas) and not await Wait(merge_here):
+        if len(others) < len(all_replicas) and not await self._streamer.store_here(key, body, bucket):
             return False
-        found = await answers(
-            self._peers, others, lambda id: Write(id, timeout_ms, version, key, body, bucket.flags), timeout_ms
-        )
-        return all(member in found and found[member].status == Status.OK for member in others)
+        return len(await self._streamer.send(others, key, body, bucket, version, timeout_ms)) == len(others)
 
     async def _read(self, key: bytes, version: int) -> bytes | None:
         """The record of one replica; None if it cannot be read now."""
@@ -367,11 +309,14 @@ class Conversion:
             except StorageError:
                 return None
             return None if stored is None else stored[2]
-        reply = await answer(
-            self._peers, all_replicas[0], lambda id: Read(id, TIMEOUT_MS, version, key, True), TIMEOUT_MS
-        )
-        return reply.body if reply is not None and reply.body else None
+        replies = await self._streamer.fetch(all_replicas[:1], key, version, TIMEOUT_MS)
+        return next((reply.body for reply in replies.values() if reply.body), None)
 
 
-def _started(step: Callable[[], Coroutine[Any, Any, bool]]) -> Wait[bool]:
-    return Wait(lambda resume: run(step(), resume))
+def _is_record(body: bytes) -> bool:
+    """False for bytes that cannot be decoded. The sweep and the handoff report those."""
+    try:
+        decode_record(body)
+    except msgspec.DecodeError:
+        return False
+    return True

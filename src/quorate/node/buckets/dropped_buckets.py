@@ -17,24 +17,19 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
-from quorate.base.keyspace import prefix_end
-from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
-from quorate.base.ports import Space
 from quorate.dynamo.gossip.answers import answers
-from quorate.net.waits import admission, pause, run, survive
-from quorate.node.buckets.bucket_ranges import first_bucket
+from quorate.net.waits import pause, run, survive
 from quorate.node.buckets.late_writes import LateWrites
+from quorate.node.buckets.lone_writes import LoneWrites
 from quorate.node.buckets.messages import DroppedAsk, DroppedReply
 from quorate.node.consensus.registers import pending_in
 from quorate.node.context import NodeContext
+from quorate.node.repair.streamer import Copy, RangeStreamer, range_of
 from quorate.node.transactions.recovery import Recovery
 from quorate.storage.commit_queue import no_waiter
-from quorate.storage.envelope import unpack
 
 log = logging.getLogger(__name__)
 
-CHUNK_RECORDS: Final = 128
-SEEKS_PER_TURN: Final = 16
 RETRY_MS: Final = 1_000
 PASS_INTERVAL_MS: Final = 600_000
 LATE_RECORDS_MS: Final = 15_000
@@ -44,22 +39,21 @@ LATE_RECORDS_MS: Final = 15_000
 class DroppedBuckets:
     """Of one node."""
 
-    def __init__(self, node: NodeContext, recovery: Recovery) -> None:
+    def __init__(self, node: NodeContext, recovery: Recovery, lone_writes: LoneWrites) -> None:
         self._ports = node.ports
         self._view = node.view
         self._peers = node.peers
         self._storage = node.storage
         self._read_only_mode = node.read_only_mode
-        self._background = node.load.background
+        self._streamer = RangeStreamer(node.parts)
         self._recovery = recovery
-        self._late_writes = LateWrites(node)
+        self._late_writes = LateWrites(node, lone_writes)
         self._finished = 0
         """This node has finished the transactions in all that was dropped up to this ring version."""
         self._passed = (0, 0)
         """What the last complete pass went by: `BucketEpochs.changed`, and `ClusterView.drained_version`."""
         self._due_ms = 0.0
         self._running = False
-        self._stopped = False
         self._peers.dispatch.register({DroppedAsk: self._on_ask, DroppedReply: self._peers.dispatch.on_reply})
 
     def on_ring(self) -> None:
@@ -70,7 +64,7 @@ class DroppedBuckets:
             run(self._for_ever(), lambda _: None)
 
     def stop(self) -> None:
-        self._stopped = True
+        self._streamer.stop()
         self._late_writes.stop()
 
     def _on_ask(self, member: int, message: DroppedAsk, age_ms: float) -> None:
@@ -78,7 +72,7 @@ class DroppedBuckets:
 
     async def _for_ever(self) -> None:
         await pause(self._ports, 0)
-        while not self._stopped:
+        while not self._streamer.stopped:
             if self._view.serves and not self._read_only_mode.broken:
                 await survive(self._ports, self._look())
             await pause(self._ports, RETRY_MS)
@@ -108,43 +102,25 @@ class DroppedBuckets:
 
     async def _pass(self) -> bool:
         """Visit each range of a dropped bucket epoch. False if one has to stay for now."""
-        start, end = b"", self._view.ring.partitions.to_bytes(2, "big")
-        complete, seeks = True, 0
-        self._storage.commits.flush()
-        while not self._stopped and (prefix := first_bucket(self._ports.engine, start, end)):
-            start = prefix_end(prefix)
+        complete = True
+        async for prefix in self._streamer.buckets():
             if self._view.bucket_epochs.is_dropped(prefix[3:]):
                 complete &= await self._clear(prefix)
-            seeks += 1
-            if seeks % SEEKS_PER_TURN == 0:
-                await admission(self._ports, self._background, 1)
-                await pause(self._ports, 0)
         return complete
 
     async def _clear(self, prefix: bytes) -> bool:
-        start, complete = prefix, True
-        while not self._stopped and (chunk := self._chunk(start, prefix_end(prefix))):
-            if self._storage.lone_spans.holds(prefix):
+        """Remove the records under `prefix`, or finish their transactions first. False if it has to be tried again."""
+        complete = True
+        async for chunk in self._streamer.records([range_of(prefix)]):
+            if chunk.count and self._storage.lone_spans.holds(prefix):
                 return False
             if self._view.discards(prefix):
-                for key, _ in chunk:
+                for key in [*(copy.key for copy in chunk.copies), *chunk.damaged]:
                     self._remove(key)
             else:
-                for key, stored in chunk:
-                    complete &= await self._finish_transactions(key, stored)
-            start = chunk[-1][0] + b"\0"
-            await admission(self._ports, self._background, 1 + len(chunk) // SCAN_RECORDS_PER_OPERATION)
-            await pause(self._ports, 0)
+                for copy in chunk.copies:
+                    complete &= await self._finish_transactions(copy)
         return complete
-
-    def _chunk(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
-        found, size_bytes = [], 0
-        for key, stored in self._ports.engine.scan(Space.DATA, start, end):
-            found.append((key, stored))
-            size_bytes += len(stored)
-            if len(found) >= CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
-                break
-        return found
 
     def _remove(self, key: bytes) -> None:
         storage = self._storage
@@ -157,9 +133,9 @@ class DroppedBuckets:
         if stored is not None and storage.records.remove(key, stored[0], no_waiter, None):
             self._ports.count("dropped_records_removed")
 
-    async def _finish_transactions(self, key: bytes, stored: bytes) -> bool:
+    async def _finish_transactions(self, copy: Copy) -> bool:
         try:
-            pending = pending_in(unpack(key, stored)[2])
-        except (DamagedRecord, msgspec.DecodeError):
-            return True  # If it has a mark that counts, so has another replica.
-        return pending is None or await self._recovery.resolve_intents_of(key, pending.commit_records)
+            pending = pending_in(copy.body)
+        except msgspec.DecodeError:
+            return True  # If it held a commit record that matters, another replica has that too.
+        return pending is None or await self._recovery.resolve_intents_of(copy.key, pending.commit_records)

@@ -9,9 +9,7 @@ It also answers the other members, with the time since this node adopted each bu
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import islice
 from typing import Final
 
 import msgspec
@@ -22,38 +20,35 @@ from quorate.base.keyspace import (
     bucket_epoch_of,
     bucket_name,
     is_storage_key,
-    prefix_end,
     split_storage_key,
     storage_key,
 )
-from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
-from quorate.base.ports import Space
 from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.hints.hint import record_of, split_hint_key, unpack_hint
-from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.net.waits import admission, pause, run, survive
+from quorate.dynamo.versions.record import decode_record, encode_record
+from quorate.net.waits import pause, run, survive
 from quorate.node.buckets.bucket_epochs import ENTRIES_MAX, BucketEpochs
-from quorate.node.buckets.bucket_ranges import first_bucket
 from quorate.node.buckets.late_write_rules import Span, joined, written_in
+from quorate.node.buckets.lone_writes import LoneWrites
 from quorate.node.buckets.messages import ContactAsk, ContactReply
+from quorate.node.context import NodeContext
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.partial_records import paged_if_large
-from quorate.node.router import Router
-from quorate.storage.envelope import unpack
+from quorate.node.repair.streamer import Copy, RangeStreamer, range_of
 
 log = logging.getLogger(__name__)
 
 LOOK_INTERVAL_MS: Final = 100
 ASK_TIMEOUT_MS: Final = 1_000
-CHUNK_RECORDS: Final = 128
 BUCKETS_REMEMBERED_MAX: Final = 4_096
 
 
 class LateWrites:
     """Of one node."""
 
-    def __init__(self, node: Router) -> None:
+    def __init__(self, node: NodeContext, lone_writes: LoneWrites) -> None:
         self._node = node
+        self._lone_writes = lone_writes
+        self._streamer = RangeStreamer(node.parts)
         self._ports = node.ports
         self._view = node.view
         self._spans = node.storage.lone_spans
@@ -63,15 +58,14 @@ class LateWrites:
         """By bucket, and `ALL_BUCKETS` for the others. None: since before this process began."""
         self._started = False
         self._running = False
-        self._stopped = False
-        node.lone_writes.on_lone_write = self._wake
+        lone_writes.on_lone_write = self._wake
         node.peers.dispatch.register({ContactAsk: self._on_ask, ContactReply: node.peers.dispatch.on_reply})
 
     def _start(self) -> None:
         if self._view.serves:
             self._table = self._view.bucket_epochs
             self._wake()
-        elif not self._stopped:
+        elif not self._streamer.stopped:
             self._ports.scheduler.call_later(LOOK_INTERVAL_MS, self._start)
 
     def _wake(self) -> None:
@@ -80,7 +74,7 @@ class LateWrites:
             run(self._while_needed(), lambda _: None)
 
     def stop(self) -> None:
-        self._stopped = True
+        self._streamer.stop()
 
     def on_ring(self) -> None:
         if not self._started:
@@ -110,19 +104,19 @@ class LateWrites:
 
     async def _while_needed(self) -> None:
         node = self._node
-        while self._spans.exist and not self._stopped:
+        while self._spans.exist and not self._streamer.stopped:
             await pause(self._ports, LOOK_INTERVAL_MS)
-            if self._stopped or node.read_only_mode.broken or not self._view.serves:
+            if self._streamer.stopped or node.read_only_mode.broken or not self._view.serves:
                 continue
-            if not node.lone_writes.has_contact():
-                node.lone_writes.renew()
+            if not self._lone_writes.has_contact():
+                self._lone_writes.renew()
             elif not node.bootstrap.held_back:
                 await survive(self._ports, self._settle())
         self._running = False
 
     async def _settle(self) -> None:
         try:
-            await _Rescue(self._node, self._spans.take(), lambda: self._stopped).run()
+            await _Rescue(self._node, self._lone_writes, self._streamer, self._spans.take()).run()
         except (StorageError, Overloaded, _Interrupted) as error:
             log.warning("the writes that this node accepted while cut off are not copied yet: %s", error)
             await pause(self._ports, ASK_TIMEOUT_MS)
@@ -137,13 +131,14 @@ class _Interrupted(Exception):
 class _Rescue:
     """One pass. It keeps to the ring of its beginning: a later change also deletes what the pass has copied."""
 
-    def __init__(self, node: Router, spans: list[Span], is_stopped: Callable[[], bool]) -> None:
+    def __init__(self, node: NodeContext, lone_writes: LoneWrites, streamer: RangeStreamer, spans: list[Span]) -> None:
         self._node = node
         self._ports = node.ports
         self._storage = node.storage
         self._table: BucketEpochs = node.view.bucket_epochs
         self._spans = spans
-        self._is_stopped = is_stopped
+        self._lone_writes = lone_writes
+        self._streamer = streamer
         self._late: dict[bytes, Span | None] = {}
         """By stored bucket."""
 
@@ -152,49 +147,16 @@ class _Rescue:
         if all(span.ring_version >= self._table.changed for span in self._spans):
             return
         for replica in list(self._storage.hints.by_replica):
-            await self._copy_hints(replica)
-        self._storage.commits.flush()
-        start, end = b"", self._node.view.ring.partitions.to_bytes(2, "big")
-        while prefix := first_bucket(self._ports.engine, start, end):
-            start = prefix_end(prefix)
+            async for chunk in self._streamer.hints(replica):
+                for copy in chunk.copies:
+                    is_key = is_storage_key(copy.key, self._node.view.ring.partitions)
+                    if is_key and (span := await self._late_span(split_storage_key(copy.key)[1])) is not None:
+                        self._copy(copy, span)
+        async for prefix in self._streamer.buckets():
             if (span := await self._late_span(prefix[3:])) is not None:
-                await self._copy_records(prefix, span)
-            await self._rest(0)
-
-    async def _copy_hints(self, replica: int) -> None:
-        after = b""
-        while page := self._storage.hints.page(replica, after, CHUNK_RECORDS):
-            for after, stored in page:
-                key = split_hint_key(after)[1]
-                is_key = is_storage_key(key, self._node.view.ring.partitions)
-                if is_key and (span := await self._late_span(split_storage_key(key)[1])) is not None:
-                    self._copy(key, partial(_of_hint, after, stored), span)
-            await self._rest(1 + len(page) // SCAN_RECORDS_PER_OPERATION)
-
-    async def _copy_records(self, prefix: bytes, span: Span) -> None:
-        start = prefix
-        while chunk := list(islice(self._records(start, prefix_end(prefix)), CHUNK_RECORDS)):
-            for key, stored in chunk:
-                self._copy(key, partial(_of_record, key, stored), span)
-            start = chunk[-1][0] + b"\0"
-            await self._rest(1 + len(chunk) // SCAN_RECORDS_PER_OPERATION)
-
-    def _records(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        size_bytes = 0
-        for key, stored in self._ports.engine.scan(Space.DATA, start, end):
-            yield key, stored
-            size_bytes += len(stored)
-            if size_bytes >= SCAN_CHUNK_BYTES:
-                return
-
-    async def _rest(self, operations: int) -> None:
-        await admission(self._ports, self._node.load.background, operations)
-        await pause(self._ports, 0)
-        self._check_running()
-
-    def _check_running(self) -> None:
-        if self._is_stopped():
-            raise _Interrupted("the node is stopping")
+                async for chunk in self._streamer.records([range_of(prefix)]):
+                    for copy in chunk.copies:
+                        self._copy(copy, span)
 
     async def _late_span(self, stored: bytes) -> Span | None:
         """The span that covers all late writes to this stored bucket; None: there are none."""
@@ -215,10 +177,11 @@ class _Rescue:
     async def _age_of_change(self, name: bytes) -> float | None:
         """At most how long ago the bucket got its live bucket epoch; None: no member can tell."""
         node, clock = self._node, self._ports.clock
-        asked_ms, members = clock.monotonic_ms(), node.lone_writes.to_ask()
+        asked_ms, members = clock.monotonic_ms(), self._lone_writes.to_ask()
         found = await answers(node.peers, members, partial(ContactAsk, bucket=name), ASK_TIMEOUT_MS)
-        self._check_running()
-        if not found and node.lone_writes.neighbours():
+        if self._streamer.stopped:
+            raise _Interrupted("the node is stopping")
+        if not found and self._lone_writes.neighbours():
             raise _Interrupted("no other member answers")
         if any(reply.changed > self._table.changed for reply in found.values()):
             raise _Interrupted("the buckets have changed again")
@@ -229,13 +192,13 @@ class _Rescue:
         ]
         return max(ages_ms) + clock.monotonic_ms() - asked_ms if ages_ms else None
 
-    def _copy(self, key: bytes, read: Callable[[], Record], span: Span) -> None:
+    def _copy(self, copy: Copy, span: Span) -> None:
         """Store the late writes of a record here, and as hints for the other replicas."""
-        storage, (partition, stored, own_key) = self._storage, split_storage_key(key)
+        storage, (partition, stored, own_key) = self._storage, split_storage_key(copy.key)
         try:
-            late = written_in(span, storage.pages.of(key), read(), bucket_epoch_of(stored))
+            late = written_in(span, storage.pages.of(copy.key), decode_record(copy.body), bucket_epoch_of(stored))
         except (DamagedRecord, PagesMissing, msgspec.DecodeError) as error:
-            log.error("cannot look for late writes in key %r: %s", key, error)
+            log.error("cannot look for late writes in key %r: %s", copy.key, error)
             return
         if late is None:
             return
@@ -254,11 +217,3 @@ class _Rescue:
             if not placement.stores:  # Otherwise anti-entropy delivers it.
                 raise
         self._ports.count("late_writes_kept")
-
-
-def _of_hint(stored_key: bytes, stored: bytes) -> Record:
-    return record_of(stored_key, unpack_hint(stored_key, stored))
-
-
-def _of_record(key: bytes, stored: bytes) -> Record:
-    return decode_record(unpack(key, stored)[2])

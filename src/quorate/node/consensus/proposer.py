@@ -146,7 +146,7 @@ class RegisterOperation:
         self._requests = requests
         self._done = done
         self._ends_ms = max([one.ends_ms for one in requests])
-        self._outcomes = RequestOutcomes(node, read=False)
+        self._outcomes = RequestOutcomes(node.parts, read=False)
         self._id = 0
         self._others: list[int] = []
         """The key's other replicas that are connected."""

@@ -30,7 +30,6 @@ from __future__ import annotations
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -59,6 +58,7 @@ from quorate.dynamo.quorum.get_operation import NO_ROOM
 from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import PeerMessage, Status
+from quorate.node.context import NodeContext
 from quorate.node.listing.messages import (
     SCAN_PARTITIONS_MAX,
     UNKNOWN_DIGEST,
@@ -74,9 +74,6 @@ from quorate.node.store import OTHER_SEGMENT, KeysPage, KeysRequest
 from quorate.node.users.users import covers
 from quorate.node.versions.algebra import resolve_last_write_wins
 from quorate.storage.record_cache import Stored
-
-if TYPE_CHECKING:
-    from quorate.node.router import Router
 
 KeysReply = Callable[[KeysPage | Failure], None]
 Place = tuple[int, bytes]
@@ -110,7 +107,7 @@ def decode_cursor(cursor: str, partitions: int) -> tuple[int, bytes]:
 class Listing:
     """One page in the making."""
 
-    def __init__(self, node: Router, scanner: Scanner, request: KeysRequest, reply: KeysReply) -> None:
+    def __init__(self, node: NodeContext, scanner: Scanner, request: KeysRequest, reply: KeysReply) -> None:
         self._node = node
         self._scanner = scanner
         self._request = request

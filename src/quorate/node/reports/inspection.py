@@ -7,31 +7,24 @@ from typing import Any, Final
 
 import msgspec
 
+from quorate import __version__
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
-from quorate.base.node_ports import Ports
-from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.gather import Answers, GatherOperation, ask
-from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import Read, ReadReply
-from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Record, decode_record
 from quorate.net.messages import PeerMessage, Status
 from quorate.node.context import NodeContext
 from quorate.node.crdt.elements import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, elements_of_type
 from quorate.node.expiry.key_epochs import key_epoch_of
-from quorate.node.membership.current_ring import CurrentRing
 from quorate.node.membership.plans.obstacles import removal_of
 from quorate.node.membership.plans.risks import Risk, risks
 from quorate.node.membership.regions import tokens_by_member
-from quorate.node.membership.view import NodeView
 from quorate.node.pages.layout import are_paged, paged_in
-from quorate.node.peers.peers import NodePeers
 from quorate.node.reports.messages import StatusReply, StatusRequest
 from quorate.node.reports.region_lag import RegionLag, regions_document
-from quorate.node.storage import NodeStorage
 from quorate.node.store import Admin
 from quorate.storage.envelope import digest_of
 
@@ -56,42 +49,37 @@ class Inspection:
 
     def __init__(
         self,
-        ports: Ports,
-        read_only_mode: ReadOnlyMode,
-        view: NodeView,
-        peers: NodePeers,
-        load: Load,
-        rings: CurrentRing,
-        storage: NodeStorage,
-        bootstrap: Bootstrap,
         node: NodeContext,
-        version: str,
         anti_entropy: Callable[[], dict[str, Any]],
         sweep: Callable[[], dict[str, Any]],
         transfer: Callable[[], dict[str, Any]],
         out_of_touch: Callable[[], str],
         lacking: Callable[[], str],
     ) -> None:
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._peers = peers
-        self._load = load
-        self._rings = rings
-        self._storage = storage
-        self._bootstrap = bootstrap
+        self._ports = node.ports
+        self._read_only_mode = node.read_only_mode
+        self._view = node.view
+        self._peers = node.peers
+        self._load = node.load
+        self._rings = node.rings
+        self._storage = node.storage
+        self._bootstrap = node.bootstrap
         self._anti_entropy = anti_entropy
         self._sweep = sweep
         self._transfer = transfer
         self._out_of_touch = out_of_touch
         self._lacking = lacking
-        self._region_lag = RegionLag(ports, view, peers, node.cross_region, storage.hints)
+        self._region_lag = RegionLag(node.ports, node.view, node.peers, node.cross_region, node.storage.hints)
         self._node = node
-        self._version = version
-        self._started_ms = ports.clock.monotonic_ms()
+        self.last_backup_s = 0
+        """When the last good backup began, in Unix seconds, or 0. The server sets it."""
+        self._started_ms = node.ports.clock.monotonic_ms()
         self._risks: list[Risk] = []
         self._risks_of = -1
         """The ring version that they were worked out for."""
+        node.peers.dispatch.register(
+            {StatusRequest: self._on_status_request, StatusReply: node.peers.dispatch.on_reply}
+        )
 
     def report(self) -> dict[str, Any]:
         """This node about itself."""
@@ -108,7 +96,7 @@ class Inspection:
             "state": state,
             "reason": reason,
             "not_ready_because": self._lacking(),
-            "version": self._version,
+            "version": __version__,
             "feature_level": self._view.metadata.level,
             "feature_level_max": FEATURE_LEVEL_MAX,
             "uptime_s": round((now_ms - self._started_ms) / 1000, 1),
@@ -138,6 +126,7 @@ class Inspection:
             "open_intents": sum(one.intent is not None for one in self._storage.registers.open.values()),
             "counters": _with_earlier_names(self._ports.counters),
             **({"regions": regions} if regions else {}),
+            **({"last_backup_s": self.last_backup_s} if self.last_backup_s else {}),
         }
 
     def _free_fraction(self) -> float:
@@ -257,7 +246,7 @@ class Inspection:
             "remedy": f"run {removal_of(self._view, lost, may_plan=majority)}",
         }
 
-    def on_status_request(self, member: int, message: StatusRequest) -> None:
+    def _on_status_request(self, member: int, message: StatusRequest, age_ms: float) -> None:
         self._ports.transport.send(member, StatusReply(message.id, msgspec.json.encode(self.report())))
 
     def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin], None]) -> None:

@@ -7,23 +7,25 @@ as background work, over the partitions of which this node is the first replica 
 
 from __future__ import annotations
 
+from contextlib import suppress
+from itertools import groupby
 from typing import Final
 
 import msgspec
 
-from quorate.base.errors import DamagedRecord, StorageError
+from quorate.base.errors import StorageError
 from quorate.base.keyspace import bucket_name, split_storage_key, storage_key
-from quorate.base.limits import MIB, SCAN_CHUNK_BYTES
+from quorate.base.limits import MIB
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import decode_record
-from quorate.net.waits import admission, pause, run
+from quorate.net.waits import pause, run, survive
 from quorate.node.context import NodeContext
+from quorate.node.repair.streamer import Chunk, RangeStreamer, partition_range
 from quorate.node.reports.activity import TOP_MAX, LargeKey, text_of
 from quorate.node.reports.key_summary import KeySummary, summary_of
 from quorate.node.store import got
 from quorate.storage.envelope import unpack
 
-CHUNK_RECORDS: Final = 256
 CHUNK_PAUSE_MS: Final = 5
 SEARCH_VALID_MS: Final = 60_000
 SEARCH_REST: Final = 20
@@ -45,13 +47,14 @@ class LargeKeys:
         """By storage key."""
         self._floor_bytes = 0
         self._reach: list[int] = []
-        self._searching = self._stopped = False
+        self._streamer = RangeStreamer(node.parts)
+        self._searching = False
         self._search_due_ms = self._check_due_ms = 0.0
         self.searched = 0.0
         """The share of the partitions that the current search, or the last one, has covered."""
 
     def stop(self) -> None:
-        self._stopped = True
+        self._streamer.stop()
 
     async def largest(self) -> list[LargeKey]:
         """The largest keys that are known, with their present sizes. Begins a search if one is due."""
@@ -89,18 +92,18 @@ class LargeKeys:
         if self._found.pop(key, None) is not None:
             self._floor_bytes = 0
         try:
-            stored = None if self._stopped else self._ports.engine.get(Space.DATA, key)
+            stored = None if self._streamer.stopped else self._ports.engine.get(Space.DATA, key)
+            if stored is None:
+                return 0
+            self._consider(key, unpack(key, stored)[2])
         except StorageError:
             return 0
-        if stored is None:
-            return 0
-        self._consider(key, stored)
         return len(stored)
 
-    def _consider(self, key: bytes, stored: bytes) -> None:
+    def _consider(self, key: bytes, body: bytes) -> None:
         try:
-            record = decode_record(unpack(key, stored)[2])
-        except (DamagedRecord, msgspec.DecodeError):
+            record = decode_record(body)
+        except msgspec.DecodeError:
             return  # The sweep reports it.
         if not record.elements and len(key) + sum([len(one.value) for one in record.siblings]) <= self._floor_bytes:
             return
@@ -114,35 +117,24 @@ class LargeKeys:
             self._floor_bytes = found.pop(min(found, key=lambda one: found[one].size_bytes)).size_bytes
 
     async def _search(self) -> None:
-        clock, partitions = self._ports.clock, self._view.ring.partitions
-        begun_ms, self._searching, self.searched = clock.monotonic_ms(), True, 0.0
-        try:
-            for partition in range(partitions):
-                start, end = partition.to_bytes(2, "big"), (partition + 1).to_bytes(2, "big")
-                while not self._stopped and (start := self._chunk(start, end)):
-                    await admission(self._ports, self._load.background, 1)
-                    await pause(self._ports, CHUNK_PAUSE_MS)
-                self.searched = (partition + 1) / partitions
-                await pause(self._ports, 1)
-        except StorageError:
-            pass  # `searched` stays below 1, and the sweep reports the disk.
-        finally:
-            now_ms, self._searching = clock.monotonic_ms(), False
-            self._search_due_ms = now_ms + max(SEARCH_VALID_MS, SEARCH_REST * (now_ms - begun_ms))
+        begun_ms, self._searching, self.searched = self._ports.clock.monotonic_ms(), True, 0.0
+        await survive(self._ports, self._search_partitions())
+        now_ms, self._searching = self._ports.clock.monotonic_ms(), False
+        self._search_due_ms = now_ms + max(SEARCH_VALID_MS, SEARCH_REST * (now_ms - begun_ms))
 
-    def _chunk(self, start: bytes, end: bytes) -> bytes:
-        """Where to continue; empty at the end. Raises `StorageError`."""
-        size_bytes, own, last_bucket = 0, False, b""
-        for count, (key, stored) in enumerate(self._ports.engine.scan(Space.DATA, start, end), 1):
-            partition, bucket, _ = split_storage_key(key)
-            if bucket != last_bucket:
-                own, last_bucket = self._is_first_replica(partition, bucket), bucket
-            if own:
-                self._consider(key, stored)
-            size_bytes += len(stored)
-            if count >= CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
-                return key + b"\0"
-        return b""
+    async def _search_partitions(self) -> None:
+        """If the disk fails, `searched` stays below 1. The sweep reports the failure."""
+        partitions = self._view.ring.partitions
+        with suppress(StorageError):
+            for partition in range(partitions):
+                async for chunk in self._streamer.records([partition_range(partition, partition + 1)], self._pace):
+                    for bucket, copies in groupby(chunk.copies, lambda copy: split_storage_key(copy.key)[1]):
+                        for copy in copies if self._is_first_replica(partition, bucket) else ():
+                            self._consider(copy.key, copy.body)
+                self.searched = (partition + 1) / partitions
+
+    async def _pace(self, chunk: Chunk) -> None:
+        await (self._streamer.rest(1, CHUNK_PAUSE_MS) if chunk.is_full else self._streamer.rest(0, 1))
 
     def _is_first_replica(self, partition: int, bucket: bytes) -> bool:
         own, all_replicas = self._ports.number, self._view.bucket(bucket).placements[partition].all_replicas

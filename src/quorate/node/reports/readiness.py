@@ -14,14 +14,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from quorate.base.node_ports import Ports
-from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.gossip import MemberFacts
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.node.membership.current_ring import CurrentRing
-from quorate.node.membership.view import NodeView
+from quorate.node.context import NodeContext
 
 PATIENCE_MS: Final = 5_000.0
 """A member that has not connected for so long after a start is down, and delivers nothing."""
@@ -30,26 +25,17 @@ PATIENCE_MS: Final = 5_000.0
 class Readiness:
     """Of one node."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        read_only_mode: ReadOnlyMode,
-        view: NodeView,
-        peers: Peers,
-        rings: CurrentRing,
-        bootstrap: Bootstrap,
-        facts_of: Callable[[int], MemberFacts | None],
-    ) -> None:
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._peers = peers
-        self._rings = rings
-        self._bootstrap = bootstrap
+    def __init__(self, node: NodeContext, facts_of: Callable[[int], MemberFacts | None]) -> None:
+        self._ports = node.ports
+        self._read_only_mode = node.read_only_mode
+        self._view = node.view
+        self._peers = node.peers
+        self._rings = node.rings
+        self._bootstrap = node.bootstrap
         self._facts_of = facts_of
-        self._awaited = dict.fromkeys(view.other_numbers, True)
+        self._awaited = dict.fromkeys(node.view.other_numbers, True)
         """Members that have not connected since this node has started."""
-        self._began_ms = ports.clock.monotonic_ms()
+        self._began_ms = node.ports.clock.monotonic_ms()
 
     def on_introduced(self, member: int) -> None:
         """`member` has connected, and has said whether it has writes for this node."""

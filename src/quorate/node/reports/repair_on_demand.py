@@ -13,14 +13,10 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.base.node_ports import Ports
-from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.repair.anti_entropy import AntiEntropy
 from quorate.dynamo.repair.exchange import ExchangeFigures, PartitionFigures
 from quorate.net.waits import pause, run
-from quorate.node.membership.view import NodeView
-from quorate.node.storage import NodeStorage
+from quorate.node.context import NodeContext
+from quorate.node.repair.anti_entropy import NodeAntiEntropy
 
 log = logging.getLogger(__name__)
 
@@ -37,20 +33,12 @@ RETRY_MS: Final = 1_000.0
 class Repair:
     """The pass that runs, or the last one that did."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        read_only_mode: ReadOnlyMode,
-        view: NodeView,
-        peers: Peers,
-        storage: NodeStorage,
-        anti_entropy: AntiEntropy,
-    ) -> None:
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._peers = peers
-        self._storage = storage
+    def __init__(self, node: NodeContext, anti_entropy: NodeAntiEntropy) -> None:
+        self._ports = node.ports
+        self._read_only_mode = node.read_only_mode
+        self._view = node.view
+        self._peers = node.peers
+        self._storage = node.storage
         self._anti_entropy = anti_entropy
         self._state = "idle"
         self._bucket = b""

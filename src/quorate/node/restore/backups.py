@@ -37,6 +37,10 @@ class Backups(Protocol):
         """How far the part that was begun last has come: immediately if it has ended, else after a moment."""
         ...
 
+    def record(self, backup_id: str, reply: Callable[[Admin | Failure], None]) -> None:
+        """Store durably that the backup `backup_id` has every acknowledged write, for `status` and the metrics."""
+        ...
+
     def prune(self, folder: str, keep: int, reply: Callable[[Admin | Failure], None]) -> None:
         """Remove all backups from `folder` but the latest `keep` that have a part of this node."""
         ...

@@ -16,20 +16,13 @@ import msgspec
 from quorate.base.errors import PeerError
 from quorate.base.keyspace import is_storage_key
 from quorate.base.limits import BLOCK_RECORDS_MAX, BLOCKS_WAITING_MAX
-from quorate.base.node_ports import Ports
 from quorate.base.ranges import Body, StorageKey
-from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.answers import answer
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.repair.blocks import Block, BlockMerge
-from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.repair.messages import BlockReply, WriteBlock
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, run, together
-from quorate.node.membership.current_ring import CurrentRing
-from quorate.node.membership.view import NodeView
-from quorate.node.storage import NodeStorage
+from quorate.node.context import NodeContext
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(
@@ -45,27 +38,17 @@ class _Refused(Exception):
 class BlockWrites:
     """Both sides, of one node."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        read_only_mode: ReadOnlyMode,
-        view: NodeView,
-        peers: Peers,
-        load: Load,
-        rings: CurrentRing,
-        storage: NodeStorage,
-        bootstrap: Bootstrap,
-    ) -> None:
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._peers = peers
-        self._transfers = load.transfers
-        self._rings = rings
-        self._storage = storage
-        self._bootstrap = bootstrap
+    def __init__(self, node: NodeContext) -> None:
+        self._ports = node.ports
+        self._read_only_mode = node.read_only_mode
+        self._view = node.view
+        self._peers = node.peers
+        self._transfers = node.load.transfers
+        self._rings = node.rings
+        self._storage = node.storage
+        self._bootstrap = node.bootstrap
         self._waiting = 0
-        peers.dispatch.register({WriteBlock: self._on_block, BlockReply: peers.dispatch.on_reply})
+        node.peers.dispatch.register({WriteBlock: self._on_block, BlockReply: node.peers.dispatch.on_reply})
 
     async def write(self, blocks: Mapping[int, Block], timeout_ms: int) -> dict[int, list[bytes]]:
         """Store each block on its member. Returns the members that have stored all of theirs, each with the keys that

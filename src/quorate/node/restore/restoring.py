@@ -20,13 +20,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
-from quorate.base.keyspace import bucket_name, canonical_name, prefix_end, slot_of_name, storage_key
+from quorate.base.keyspace import bucket_name, canonical_name, slot_of_name, storage_key
 from quorate.base.limits import (
     BLOCK_RECORDS_MAX,
     BYTES_PER_MS_MIN,
@@ -34,13 +35,6 @@ from quorate.base.limits import (
     REQUEST_TIMEOUT_MAX_MS,
     RESTORE_BATCHES_MAX,
 )
-from quorate.base.node_ports import Ports
-from quorate.base.ports import Space
-from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.quorum.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import is_read_only
 from quorate.dynamo.ring.view import BucketView, Placement
@@ -49,7 +43,6 @@ from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause, run, together
 from quorate.node.buckets.bucket_epochs import NOT_STAGED
-from quorate.node.buckets.bucket_ranges import first_bucket
 from quorate.node.buckets.conversion_rules import revives_elements, settled
 from quorate.node.buckets.revived_elements import without_revived
 from quorate.node.consensus.register_types import NO_BALLOT
@@ -59,23 +52,21 @@ from quorate.node.expiry.key_epochs import lives
 from quorate.node.membership.view import NodeView
 from quorate.node.pages.layout import is_paged, paged_bytes
 from quorate.node.pages.page_set import is_page
+from quorate.node.repair.streamer import RangeStreamer, range_of
 from quorate.node.restore.block_writes import BlockWrites
 from quorate.node.restore.merged_backups import Source, holds_expired_of, may_merge, outlives
 from quorate.node.restore.restored_keys import outcome_of
-from quorate.node.storage import NodeStorage
 from quorate.node.store import Admin, RestoredRecord
 from quorate.node.tombstones.stamps import time_of
 from quorate.node.versions.algebra import resolve_last_write_wins
 
 WRITE_TIMEOUT_MS: Final = 5_000
-PARTITIONS_PER_TURN: Final = 32
 READS_AT_ONCE: Final = 32
 READ_ATTEMPTS_MAX: Final = 4
 EPOCHS_AHEAD_MAX: Final = (366 * 86_400_000) << BIRTH_RANDOM_BITS
 """A year: no cluster's clocks were further ahead."""
 _PLAIN_RECORD: Final = 0x93
 """The first byte of a record that has no field for a ballot."""
-_END: Final = b"\xff\xff\xff"
 _ANSWERS: Final = (Status.OK, Status.ABSENT, Status.NOT_READY, Status.DAMAGED)
 """A replica that has lost records answers with what it has: the merge may be what refills it."""
 _BUSY: Final = Failure("overloaded", "this node is already restoring as many records as it can", retry_after_ms=100)
@@ -84,24 +75,15 @@ _BUSY: Final = Failure("overloaded", "this node is already restoring as many rec
 class Restoring:
     """See `node.store.Store.begin_restore` and `restore`."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        read_only_mode: ReadOnlyMode,
-        view: NodeView,
-        peers: Peers,
-        load: Load,
-        storage: NodeStorage,
-        node: NodeContext,
-        blocks: BlockWrites,
-    ) -> None:
-        self._blocks = blocks
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._peers = peers
-        self._load = load
-        self._storage = storage
+    def __init__(self, node: NodeContext) -> None:
+        self._blocks = BlockWrites(node)
+        self._streamer = RangeStreamer(node.parts)
+        self._ports = node.ports
+        self._read_only_mode = node.read_only_mode
+        self._view = node.view
+        self._peers = node.peers
+        self._load = node.load
+        self._storage = node.storage
         self._node = node
         self._cross_region = node.cross_region
         self._batches = 0
@@ -124,16 +106,7 @@ class Restoring:
         if not self._serves():
             return self._refusal()
         try:
-            self._storage.commits.flush()
-            if not bucket:
-                found = bool(self._storage.hints.by_replica) or await self._holds_live_bucket()
-            else:
-                found = False
-                for partition in range(self._view.ring.partitions):
-                    prefix = storage_key(partition, self._view.bucket_epochs.live(bucket), b"")
-                    found = found or self._holds(prefix, prefix_end(prefix))
-                    if partition % PARTITIONS_PER_TURN == 0:
-                        await pause(self._ports, 0)
+            found = await (self._holds_bucket(bucket) if bucket else self._holds_anything())
         except StorageError as error:
             return Failure("unavailable", str(error))
         return Admin({"empty": not found, **self._bucket_states()})
@@ -153,17 +126,21 @@ class Restoring:
             "read_only": [name.hex() for name, settings in metadata.buckets.buckets.items() if settings.read_only],
         }
 
-    async def _holds_live_bucket(self) -> bool:
-        start = b""
-        while prefix := first_bucket(self._ports.engine, start, _END):
+    async def _holds_anything(self) -> bool:
+        if self._storage.hints.by_replica:
+            return True
+        async for prefix in self._streamer.buckets():
             if self._view.bucket_epochs.is_live(prefix[3:]):
                 return True
-            start = prefix_end(prefix)
-            await pause(self._ports, 0)
         return False
 
-    def _holds(self, start: bytes, end: bytes) -> bool:
-        return next(self._ports.engine.scan(Space.DATA, start, end), None) is not None
+    async def _holds_bucket(self, bucket: bytes) -> bool:
+        view = self._view
+        prefixes = (storage_key(one, view.bucket_epochs.live(bucket), b"") for one in range(view.ring.partitions))
+        async for chunk in self._streamer.records(map(range_of, prefixes)):
+            if chunk.count:
+                return True
+        return False
 
     def take(
         self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None], source: Source | None = None
@@ -228,7 +205,7 @@ class Restoring:
         if self._sends_blocks() and len(sent) <= BLOCK_RECORDS_MAX and not any(write.is_paged for write in sent):
             stored = await self._stored_in_blocks(sent)
         else:
-            stored = await together(self._stored(write) for write in sent)
+            stored = await together(Wait(partial(run, self._stored(write))) for write in sent)
         if all(stored):
             counted = await self._counted(writes)
             missed = sum([write.is_missed and not table.is_live(write.name[0]) for write in writes])  # For a load.
@@ -271,9 +248,8 @@ class Restoring:
 
     def _asked_for_copies(self, write: _Restored, version: int, members: Sequence[int]) -> Wait[Any]:
         """Not a get, which would decide a register's expiry although the backup may have a later lifetime."""
-        timeout_ms = _timeout_ms(len(write.body))
         others = [member for member in members if self._peers.usable(member)]
-        return answers(self._peers, others, lambda id: Read(id, timeout_ms, version, write.key, True), timeout_ms)
+        return self._streamer.fetch(others, write.key, version, _timeout_ms(len(write.body)))
 
     def _copies(self, write: _Restored, replies: dict[int, Any]) -> list[Record] | None:
         """What the replicas hold. None if those that have not answered could have acknowledged a write."""
@@ -356,41 +332,16 @@ class Restoring:
         request = GetRequest(*write.name, r=max(properties.r, properties.n - properties.w + 1))
         return Wait(lambda resume: self._node.get(request, resume))
 
-    def _stored(self, write: _Restored) -> Wait[bool]:
-        """Send the record to all replicas; do enough of them have it?"""
-        timeout_ms = _timeout_ms(len(write.body) + paged_bytes(write.record))
-        version, flags = self._view.version, write.bucket.flags
-
-        def start(resume: Callable[[bool], None]) -> None:
-            def on_both(values: list[Any]) -> None:
-                here, found = values
-                self._cross_region.send(write.key, write.body, flags, write.placement)
-                have = [member for member, answer in found.items() if answer.status == Status.OK]
-                resume(write.is_on_enough([*have, self._ports.number] if here else have))
-
-            others = [member for member in write.placement.other_write_replicas if self._peers.usable(member)]
-            elsewhere: Wait[Any] = answers(
-                self._peers,
-                others,
-                lambda number: Write(number, timeout_ms, version, write.key, write.body, flags),
-                timeout_ms,
-            )
-            together([self._stored_here(write), elsewhere]).start(on_both)
-
-        return Wait(start)
-
-    def _stored_here(self, write: _Restored) -> Wait[Any]:
-        def start(resume: Callable[[bool], None]) -> None:
-            if not write.placement.stores:
-                resume(False)
-                return
-            bucket = write.bucket
-            try:
-                self._storage.merge(write.key, write.body, bucket, lambda argument, durable: resume(durable), None)
-            except StorageError:
-                resume(False)
-
-        return Wait(start)
+    async def _stored(self, write: _Restored) -> bool:
+        """Send the record to all its replicas. True if enough of them have stored it."""
+        key, body, bucket, placement = write.key, write.body, write.bucket, write.placement
+        others = [member for member in placement.other_write_replicas if self._peers.usable(member)]
+        timeout_ms = _timeout_ms(len(body) + paged_bytes(write.record))
+        sent = Wait[Any](partial(run, self._streamer.send(others, key, body, bucket, self._view.version, timeout_ms)))
+        local: list[Wait[Any]] = [self._streamer.store_here(key, body, bucket)] if placement.stores else []
+        *here, stored_by = await together([*local, sent])
+        self._cross_region.send(key, body, bucket.flags, placement)
+        return write.is_on_enough([*stored_by, self._ports.number] if any(here) else stored_by)
 
     def _serves(self) -> bool:
         return not self._read_only_mode.reason and self._view.serves

@@ -7,7 +7,7 @@ one that leaves expired elements (`node.expiry.unread`).
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.failure import Failure
@@ -18,14 +18,12 @@ from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, run, together
+from quorate.node.context import NodeContext
 from quorate.node.crdt.removals import overlap
 from quorate.node.pages.layout import may_be_paged
 from quorate.node.requests import PutRequest
 from quorate.node.retries.repeats import is_repeat, is_within_call, needs_version
 from quorate.storage.commit_queue import no_waiter
-
-if TYPE_CHECKING:
-    from quorate.node.router import Router
 
 _NOT_LOOKED_UP: Final = "an earlier attempt may have been done, and could not be looked up; retry later"
 
@@ -34,7 +32,7 @@ _Found = tuple[list[bytes], list[int]]
 
 
 def catch_up(
-    node: Router,
+    node: NodeContext,
     bucket: BucketView,
     placement: Placement,
     key: bytes,
@@ -47,7 +45,7 @@ def catch_up(
 
 
 async def _catch_up(
-    node: Router, bucket: BucketView, placement: Placement, key: bytes, request: PutRequest, timeout_ms: int
+    node: NodeContext, bucket: BucketView, placement: Placement, key: bytes, request: PutRequest, timeout_ms: int
 ) -> int | Failure:
     clock, version = node.ports.clock, node.view.version
     ends_ms = clock.monotonic_ms() + timeout_ms
@@ -75,7 +73,7 @@ async def _catch_up(
     return max(1, int(ends_ms - clock.monotonic_ms()))
 
 
-def _lacks_version(node: Router, key: bytes, request: PutRequest) -> bool:
+def _lacks_version(node: NodeContext, key: bytes, request: PutRequest) -> bool:
     """True if the put must build on the version that its client read, and this replica does not have that yet."""
     context = request.context
     if context is None or not needs_version(context):
@@ -87,7 +85,9 @@ def _lacks_version(node: Router, key: bytes, request: PutRequest) -> bool:
     return record is None or not descends(record.clock, context.clock)
 
 
-def _read_near(node: Router, bucket: BucketView, placement: Placement, key: bytes, timeout_ms: int) -> Wait[_Found]:
+def _read_near(
+    node: NodeContext, bucket: BucketView, placement: Placement, key: bytes, timeout_ms: int
+) -> Wait[_Found]:
     """Read the reachable replicas in this region. `repeats.judge` accounts for the unreachable ones."""
     usable = node.peers.usable
     r = min(bucket.properties.r_before_write, 1 + sum(map(usable, placement.others)))
@@ -108,7 +108,9 @@ def _read_near(node: Router, bucket: BucketView, placement: Placement, key: byte
     return Wait(start)
 
 
-def _read_far(node: Router, bucket: BucketView, replicas: tuple[int, ...], key: bytes, timeout_ms: int) -> Wait[_Found]:
+def _read_far(
+    node: NodeContext, bucket: BucketView, replicas: tuple[int, ...], key: bytes, timeout_ms: int
+) -> Wait[_Found]:
     """Read the replicas in another region, whose writes may not have arrived here yet, within `timeout_ms`."""
     peers, version = node.peers, node.view.version
     asked = list(filter(peers.usable, replicas))

@@ -10,7 +10,7 @@ That outcome is unknown too.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash, split_storage_key
@@ -22,6 +22,7 @@ from quorate.dynamo.versions.record import Context, Record, encode_record
 from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.net.messages import NO_PREVIOUS
+from quorate.node.context import NodeContext
 from quorate.node.crdt.elements import has_names
 from quorate.node.crdt.removals import overlap
 from quorate.node.crdt.rules import rules_of
@@ -36,16 +37,13 @@ from quorate.node.versions.losers import without_losers
 from quorate.node.versions.write_rules import EXPIRED_KEPT_MS
 from quorate.storage.element_types import PARTIAL
 
-if TYPE_CHECKING:
-    from quorate.node.router import Router
-
 CUT_OFF: Final = "an earlier attempt may have been done, and the nodes that would know cannot be reached; retry later"
 _NOT_HELD: Final = "no node that answers holds the version that was read; read the key again"
 _CALL_MS_MIN: Final = 2_000
 """A retry counts as part of the first attempt's call for this long, or for twice its timeout if that is longer."""
 
 
-def needs_read(node: Router, placement: Placement, key: bytes, request: PutRequest) -> bool:
+def needs_read(node: NodeContext, placement: Placement, key: bytes, request: PutRequest) -> bool:
     """True if the coordinator must read the other replicas before this put (`repeat_reads`)."""
     if not placement.coordinates:
         return False
@@ -69,7 +67,7 @@ def is_repeat(request: PutRequest) -> bool:
 
 
 def judge(
-    node: Router, placement: Placement, key: bytes, found: Previous, request: PutRequest, left_ms: int
+    node: NodeContext, placement: Placement, key: bytes, found: Previous, request: PutRequest, left_ms: int
 ) -> Coordinated | Failure | None:
     """The outcome of `request` if it was done before, or may have been. None if the put can go ahead."""
     record, recent = found[0], node.storage.recent
@@ -104,7 +102,7 @@ def judge(
 
 
 def lacks_version(
-    node: Router, placement: Placement, key: bytes, record: Record | None, request: PutRequest
+    node: NodeContext, placement: Placement, key: bytes, record: Record | None, request: PutRequest
 ) -> Failure | None:
     """The failure for a put that must build on the version that was read, if `record` does not include that version."""
     context = request.context
@@ -118,11 +116,11 @@ def lacks_version(
     return Failure("unknown" if is_repeat(request) else "unavailable", _NOT_HELD)
 
 
-def _must_hold_version(node: Router, placement: Placement, key: bytes, context: Context) -> bool:
+def _must_hold_version(node: NodeContext, placement: Placement, key: bytes, context: Context) -> bool:
     return needs_version(context) or _may_miss_a_register(node, placement, key, context)
 
 
-def _may_miss_a_register(node: Router, placement: Placement, key: bytes, context: Context) -> bool:
+def _may_miss_a_register(node: NodeContext, placement: Placement, key: bytes, context: Context) -> bool:
     """True if the bucket may have had `conflicts=none` since the context was read, and this node cannot tell from its
     record.
 
@@ -156,7 +154,7 @@ def is_within_call(request: PutRequest) -> bool:
     return age_of(request) <= max(_CALL_MS_MIN, 2 * request.timeout_ms)
 
 
-def _is_cut_off(node: Router, placement: Placement, request: PutRequest) -> bool:
+def _is_cut_off(node: NodeContext, placement: Placement, request: PutRequest) -> bool:
     """True if unreachable nodes may have acknowledged a write that replaced an earlier attempt."""
     peers, bucket = node.peers, node.view.bucket(request.bucket)
     needed = overlap(len(placement.replicas), bucket.w, request.w or bucket.w)

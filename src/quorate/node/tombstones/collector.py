@@ -41,19 +41,15 @@ from quorate.base.limits import (
     IN_FLIGHT_REQUESTS_MAX,
 )
 from quorate.base.node_ports import Ports
-from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.gossip.gather import Answers
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.fair_share import FairShare
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait, admission, pause, run, survive
 from quorate.node.consensus.registers import pending_in
-from quorate.node.membership.view import NodeView
-from quorate.node.storage import NodeStorage
+from quorate.node.context import NodeContext
 from quorate.node.tombstones.messages import Collect, CollectAsk, CollectReply
 from quorate.node.tombstones.rules import collectable, collected
 from quorate.node.tombstones.waiting_proofs import Batch, Entry, Proof, Terms, WaitingProofs, partitions_of
@@ -95,28 +91,19 @@ class _InFlight:
 class TombstoneCollector:
     """Both sides: the first replica's batches, and the handlers of CollectAsk and Collect."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        read_only_mode: ReadOnlyMode,
-        view: NodeView,
-        peers: Peers,
-        load: Load,
-        storage: NodeStorage,
-        guests: Callable[[], bool],
-    ) -> None:
+    def __init__(self, node: NodeContext, guests: Callable[[], bool]) -> None:
         """`guests()`: is any node connected that has left the cluster, and may still hand over what it holds?"""
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._peers = peers
-        self._load = load
-        self._storage = storage
+        self._ports = node.ports
+        self._read_only_mode = node.read_only_mode
+        self._view = node.view
+        self._peers = node.peers
+        self._load = node.load
+        self._storage = node.storage
         self._guests = guests
         self.waiting = WaitingProofs()
-        self._first_questions = _InFlight(ports)
-        self._second_questions = _InFlight(ports)
-        self._requests = FairShare(ports)
+        self._first_questions = _InFlight(node.ports)
+        self._second_questions = _InFlight(node.ports)
+        self._requests = FairShare(node.ports)
         self._maturing = False
         self._stuck = self._stuck_in_last_pass = 0
         """Overdue records for which there was no proof."""
@@ -124,6 +111,8 @@ class TombstoneCollector:
         """(member that asked, stamp) → when this node confirmed it the first time (monotonic)."""
         self._prevented_by: list[int] = []
         """Members without whose word the last collection that was tried did not take place."""
+        dispatch = node.peers.dispatch
+        dispatch.register({CollectAsk: self.on_ask, Collect: self.on_collect, CollectReply: dispatch.on_reply})
 
     def stop(self) -> None:
         """Drop the requests that wait: the store is about to be closed."""

@@ -12,13 +12,8 @@ from collections.abc import Callable, Mapping
 
 from quorate.base.errors import DamagedRecord, PeerError, StorageError
 from quorate.base.limits import HOLDS_ENTRIES_MAX, IN_FLIGHT_REQUESTS_MAX
-from quorate.base.node_ports import Ports
-from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.net.messages import Status
-from quorate.node.membership.current_ring import CurrentRing
-from quorate.node.membership.view import NodeView
-from quorate.node.storage import NodeStorage
+from quorate.node.context import NodeContext
 from quorate.node.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.node.tombstones.stamps import NONE, Stamps
 
@@ -26,24 +21,16 @@ from quorate.node.tombstones.stamps import NONE, Stamps
 class HeldKeys:
     """Handler of HoldsAsk."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        read_only_mode: ReadOnlyMode,
-        view: NodeView,
-        rings: CurrentRing,
-        storage: NodeStorage,
-        bootstrap: Bootstrap,
-        meet: Callable[[Mapping[int, Stamps]], None],
-    ) -> None:
+    def __init__(self, node: NodeContext, meet: Callable[[Mapping[int, Stamps]], None]) -> None:
         """`meet(stamps)`: a peer knows these collections."""
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._rings = rings
-        self._storage = storage
-        self._bootstrap = bootstrap
+        self._ports = node.ports
+        self._read_only_mode = node.read_only_mode
+        self._view = node.view
+        self._rings = node.rings
+        self._storage = node.storage
+        self._bootstrap = node.bootstrap
         self._meet = meet
+        node.peers.dispatch.register({HoldsAsk: self.on_holds_ask, HoldsReply: node.peers.dispatch.on_reply})
 
     def on_holds_ask(self, member: int, message: HoldsAsk, age_ms: float) -> None:
         """Raises `PeerError` if the batch is larger than any that this program sends, or a key is none."""

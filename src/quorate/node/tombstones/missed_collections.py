@@ -34,41 +34,31 @@ any other copy).
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
-from functools import partial
+from collections.abc import Mapping
 from typing import Final
 
 import msgspec
 
-from quorate.base.errors import DamagedRecord, StorageError
-from quorate.base.keyspace import bucket_name, is_storage_key, prefix_end, split_storage_key, storage_key
-from quorate.base.limits import COLLECT_TIMEOUT_MS, HOLDS_ENTRIES_MAX, SCAN_CHUNK_BYTES, SCAN_RECORDS_PER_OPERATION
-from quorate.base.node_ports import Ports
+from quorate.base.errors import StorageError
+from quorate.base.keyspace import bucket_name, is_storage_key, split_storage_key, storage_key
+from quorate.base.limits import COLLECT_TIMEOUT_MS
 from quorate.base.ports import Space
-from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.hints.hint import split_hint_key, unpack_hint
-from quorate.dynamo.quorum.load import Load
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, ReadReply, Write, WriteReply
-from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
 from quorate.dynamo.versions.record import decode_record
-from quorate.net.messages import PeerMessage, Status
-from quorate.net.waits import admission, pause, run, survive
+from quorate.net.messages import Status
+from quorate.net.waits import pause, run, survive
 from quorate.node.consensus.register_types import NO_BALLOT, Ballot
 from quorate.node.consensus.registers import decode_register
+from quorate.node.context import NodeContext
 from quorate.node.crdt.messages import PartialWrite
 from quorate.node.membership.current_ring import HESITATION_MS
-from quorate.node.membership.view import NodeView
 from quorate.node.peers.introductions import Introductions
 from quorate.node.peers.messages import StoreState
-from quorate.node.storage import NodeStorage
-from quorate.node.tombstones.messages import HoldsAsk, HoldsReply
+from quorate.node.repair.streamer import Copy, RangeStreamer, range_of
 from quorate.node.tombstones.rules import may_be_collected
 from quorate.node.tombstones.stamps import FOUNDER, NONE, Stamps
 from quorate.storage.commit_queue import no_waiter
-from quorate.storage.envelope import digest_of, unpack
 
 log = logging.getLogger(__name__)
 
@@ -77,33 +67,18 @@ CONVERSION_KEY: Final = b"missed conversion"
 PLAN_KEY: Final = b"missed conversion plan"
 FREEING_KEY: Final = b"missed freeing"
 
-Entry = tuple[bytes, int]
-"""(storage key, digest of the record there)"""
-Found = dict[Entry, Callable[[], object]]
-"""An old copy → how to remove it."""
-
 
 class MissedCollections:
     """Of one node. `Bootstrap.held_back` is empty in a healthy one."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        read_only_mode: ReadOnlyMode,
-        view: NodeView,
-        peers: Peers,
-        load: Load,
-        storage: NodeStorage,
-        bootstrap: Bootstrap,
-        introductions: Introductions,
-    ) -> None:
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._load = load
-        self._peers = peers
-        self._storage = storage
-        self._bootstrap = bootstrap
+    def __init__(self, node: NodeContext, introductions: Introductions) -> None:
+        self._ports = node.ports
+        self._read_only_mode = node.read_only_mode
+        self._view = node.view
+        self._streamer = RangeStreamer(node.parts)
+        self._peers = node.peers
+        self._storage = node.storage
+        self._bootstrap = node.bootstrap
         self._introductions = introductions
         self._has_met = False
         """Was there any peer in this incarnation of the node? If not, its memory holds nothing of an earlier one, and
@@ -114,10 +89,9 @@ class MissedCollections:
         self._running = False
         self._eldest: dict[int, bool] = {}
         """Partitions in which this node keeps what it has because all other replicas missed more."""
-        self._stopped = False
-        self._properties = view.metadata.read_table().all_properties()
+        self._properties = node.view.metadata.read_table().all_properties()
         """By the previous ring."""
-        self._version = view.version
+        self._version = node.view.version
         self._missed_conversion = False
         """Also set by a missed freeing, which holds back all partitions in the same way."""
         self._missed_plan = False
@@ -160,7 +134,7 @@ class MissedCollections:
         return (abstains or bool(self._bootstrap.partitions)) and not self._storage.trees.empty()
 
     def stop(self) -> None:
-        self._stopped = True
+        self._streamer.stop()
 
     @property
     def _newest_ring(self) -> int:
@@ -215,7 +189,7 @@ class MissedCollections:
         return True
 
     async def _until_caught_up(self) -> None:
-        while (self._storage.stamps.missed or self._missed_conversion) and not self._stopped:
+        while (self._storage.stamps.missed or self._missed_conversion) and not self._streamer.stopped:
             is_due = self._ports.clock.monotonic_ms() >= self._due_ms and self._view.version >= self._newest_ring
             if is_due and not self._read_only_mode.broken:
                 await survive(self._ports, self._look())
@@ -269,51 +243,18 @@ class MissedCollections:
         stamps, view, prefix = self._storage.stamps, self._view, partition.to_bytes(2, "big")
         version = view.version
         stamp = stamps.missed.get(partition, 0)
-        for home in (0, *self._storage.hints.by_replica):  # 0: this node's own records.
-            after = b""
-            while True:
-                found, after = self._old_hints(home, prefix, after) if home else self._old_records(prefix, after)
-                if not await self._remove_unheld(partition, found):
+        streamer, replicas = self._streamer, list(self._storage.hints.by_replica)
+        for scan in [streamer.records([range_of(prefix)]), *(streamer.hints(one, prefix) for one in replicas)]:
+            async for chunk in scan:
+                if not await self._remove_unheld(partition, list(filter(self._is_old, chunk.copies))):
                     return False
-                if not after:
-                    break
-                await pause(self._ports, 0)
         return stamps.missed.get(partition, 0) == stamp and view.version == version >= self._newest_ring
 
-    def _old_records(self, prefix: bytes, after: bytes) -> tuple[Found, bytes]:
-        """(old records of a partition from above the storage key `after`, where to go on; empty: it was the last)."""
-        self._storage.commits.flush()
-        found: Found = {}
-        size_bytes = 0
-        pairs = self._ports.engine.scan(Space.DATA, after + b"\x00" if after else prefix, prefix_end(prefix))
-        for count, (key, stored) in enumerate(pairs, start=1):
-            try:
-                digest, _, body = unpack(key, stored)
-                if is_storage_key(key, self._view.ring.partitions) and self._is_old(key, body):
-                    found[key, digest] = partial(self._storage.records.remove, key, digest, no_waiter, None)
-            except DamagedRecord:
-                self._storage.records.on_damaged(key)
-            size_bytes += len(stored)
-            if count >= HOLDS_ENTRIES_MAX or size_bytes >= SCAN_CHUNK_BYTES:
-                return found, key
-        return found, b""
-
-    def _old_hints(self, home: int, prefix: bytes, after: bytes) -> tuple[Found, bytes]:
-        """The same of hints for `home`."""
-        hints = self._storage.hints
-        page = hints.page(home, after, HOLDS_ENTRIES_MAX, prefix)
-        found: Found = {}
-        for stored_key, stored in page:
-            key = split_hint_key(stored_key)[1]
-            try:
-                body = unpack_hint(stored_key, stored).body
-            except DamagedRecord:
-                continue  # The handoff reports it.
-            if is_storage_key(key, self._view.ring.partitions) and self._is_old(key, body):
-                found[key, digest_of(key, body)] = partial(hints.remove_if_unchanged, stored_key, stored)
-        return found, page[-1][0] if page else b""
-
-    def _is_old(self, key: bytes, body: bytes) -> bool:
+    def _is_old(self, copy: Copy) -> bool:
+        """True if the other replicas may have removed this copy for good while this store was set back."""
+        key, body = copy.key, copy.body
+        if not is_storage_key(key, self._view.ring.partitions):
+            return False
         if self._missed_freeing and bucket_name(split_storage_key(key)[1]) not in self._view.bucket_epochs.buckets:
             return True
         try:
@@ -327,41 +268,35 @@ class MissedCollections:
         precedes_plan = self._missed_plan and ballot.ring_version < (self._view.metadata.last_conversion or 0)
         return ballot != NO_BALLOT and (precedes_plan or not self._view.bucket_of(key).serialised)
 
-    async def _remove_unheld(self, partition: int, found: Found) -> bool:
-        """Remove those that no other replica holds just so. False: nobody can tell."""
+    async def _remove_unheld(self, partition: int, old: list[Copy]) -> bool:
+        """Remove the `old` copies that no other replica holds exactly. False if no replica can answer now."""
         version = self._view.version
-        groups: dict[tuple[int, ...], list[Entry]] = {}
-        for key, digest in found:
-            write_replicas = self._view.placement_of(key).all_replicas
-            groups.setdefault(write_replicas, []).append((key, digest))
-        for write_replicas, entries in groups.items():
-            await admission(self._ports, self._load.background, 1 + len(entries) // SCAN_RECORDS_PER_OPERATION)
-            kept = await self._kept(partition, write_replicas, entries, version)
+        groups: dict[tuple[int, ...], list[Copy]] = {}
+        for copy in old:
+            groups.setdefault(self._view.placement_of(copy.key).all_replicas, []).append(copy)
+        for replicas, copies in groups.items():
+            kept = await self._kept(partition, replicas, [(copy.key, copy.digest) for copy in copies], version)
             if kept is None or self._view.version != version:
                 return False
-            for place, entry in enumerate(entries):
+            for place, copy in enumerate(copies):
                 if place not in kept:
-                    found[entry]()
+                    self._streamer.remove(copy)
                     self._ports.count("old_copies_removed")
         return True
 
     async def _kept(
-        self, partition: int, write_replicas: tuple[int, ...], entries: list[Entry], version: int
+        self, partition: int, replicas: tuple[int, ...], entries: list[tuple[bytes, int]], version: int
     ) -> frozenset[int] | None:
-        """The places of `entries` that are not to be removed; None if nobody can tell."""
+        """The indexes of the `entries` that must stay. None if no replica can answer now."""
         stamp = self._storage.stamps.missed.get(partition, 0)
-        others = [home for home in write_replicas if home != self._ports.number]
-
-        def question(number: int) -> PeerMessage:
-            return HoldsAsk(number, COLLECT_TIMEOUT_MS, version, entries, stamp)
-
-        found: dict[int, HoldsReply] = await answers(self._peers, others, question, COLLECT_TIMEOUT_MS)
+        others = [member for member in replicas if member != self._ports.number]
+        found = await self._streamer.ask_holders(others, entries, version, COLLECT_TIMEOUT_MS, stamp)
         whole = [reply for reply in found.values() if reply.status == Status.OK]
         if whole:
             return frozenset(place for reply in whole for place in reply.places)
         mine = self._storage.stamps.stamps.get(partition, NONE)[0]
         missed_more = [r for r in found.values() if r.status == Status.NOT_READY and r.confirmed <= mine]
-        if len(others) == len(write_replicas) or len(missed_more) < len(others):
+        if len(others) == len(replicas) or len(missed_more) < len(others):
             return None
         if others:
             self._eldest[partition] = True

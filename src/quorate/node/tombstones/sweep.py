@@ -31,43 +31,32 @@ from typing import Any
 import msgspec
 
 from quorate.base.errors import DamagedRecord, StorageError
-from quorate.base.keyspace import prefix_end, split_storage_key, storage_key
+from quorate.base.keyspace import split_storage_key, storage_key
 from quorate.base.limits import (
     COLLECT_BATCH_ENTRIES,
     COLLECT_TIMEOUT_MS,
     HOLDS_ENTRIES_MAX,
     SCAN_CHUNK_BYTES,
     SCAN_RECORDS_PER_OPERATION,
-    SWEEP_CHUNK_PARTITIONS,
     SWEEP_CHUNK_RECORDS,
     SWEEP_INTERVAL_MIN_MS,
     SWEEP_PAUSE_MS,
     SWEEP_RECORDS_PER_S,
 )
-from quorate.base.node_ports import Ports
-from quorate.base.ports import Space
-from quorate.base.read_only import ReadOnlyMode
-from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.quorum.load import Load
-from quorate.dynamo.quorum.messages import Read, Write
-from quorate.dynamo.repair.bootstrap import Bootstrap
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.net.messages import PeerMessage, Status
+from quorate.net.messages import Status
 from quorate.net.waits import admission, pause, run, survive
 from quorate.node.consensus.register_types import NO_BALLOT
 from quorate.node.consensus.registers import decode_register, pending_in
-from quorate.node.membership.view import NodeView
-from quorate.node.storage import NodeStorage
+from quorate.node.context import NodeContext
+from quorate.node.repair.streamer import Chunk, Copy, Pace, Range, RangeStreamer, partition_range, range_of
 from quorate.node.tombstones.collector import TombstoneCollector
-from quorate.node.tombstones.messages import HoldsAsk
 from quorate.node.tombstones.rules import collectable, collected
 from quorate.node.tombstones.waiting_proofs import Batch, Entry
 from quorate.node.versions.algebra import resolve_last_write_wins
 from quorate.storage.commit_queue import no_waiter
-from quorate.storage.envelope import unpack
 
 log = logging.getLogger(__name__)
 
@@ -78,38 +67,25 @@ CLEAR_INTERVAL_MS = 2_000.0
 class Sweep:
     """One node's walk, begun once."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        read_only_mode: ReadOnlyMode,
-        view: NodeView,
-        peers: Peers,
-        load: Load,
-        storage: NodeStorage,
-        bootstrap: Bootstrap,
-        collector: TombstoneCollector,
-    ) -> None:
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._peers = peers
-        self._load = load
-        self._storage = storage
-        self._bootstrap = bootstrap
+    def __init__(self, node: NodeContext, collector: TombstoneCollector) -> None:
+        self._ports = node.ports
+        self._read_only_mode = node.read_only_mode
+        self._view = node.view
+        self._peers = node.peers
+        self._background = node.load.background
+        self._streamer = RangeStreamer(node.parts)
+        self._storage = node.storage
+        self._bootstrap = node.bootstrap
         self._collector = collector
-        self._dead: list[tuple[bytes, int, int, Record]] = []
-        """(storage key, digest, size, record) of those in the current chunk that have something to collect."""
         self._batches = {False: Batch(False), True: Batch(True)}
         """What to propose to the collector, by whether it is dead as a whole."""
         self._full: list[Batch] = []
-        self._strays: list[Entry] = []
         self._clearing = False
         self._only_withheld: set[int] = set()
         """Partitions in which a node that was given up has nothing more to hand over."""
         self._unfinished: set[int] = set()
         """Partitions in which the present walk has found something to hand over."""
         self._one_kept = self._keeping_one()
-        self._stopped = False
         self.passes = 0
         self.pass_ended_ms = 0
         """Unix milliseconds; 0: there was none yet."""
@@ -127,7 +103,7 @@ class Sweep:
 
     def stop(self) -> None:
         """Touch the store no more."""
-        self._stopped = True
+        self._streamer.stop()
         self._collector.stop()
 
     def report(self) -> dict[str, Any]:
@@ -151,7 +127,7 @@ class Sweep:
 
     async def _for_ever(self) -> None:
         await pause(self._ports, self.interval_ms() * (0.1 + 0.9 * self._ports.rng.random()))
-        while not self._stopped:
+        while not self._streamer.stopped:
             begun_ms = self._ports.clock.monotonic_ms()
             if not self._read_only_mode.broken:
                 await survive(self._ports, self.sweep_once())
@@ -164,15 +140,19 @@ class Sweep:
         first = self._ports.rng.below(partitions)
         self.records = self._size_bytes = 0
 
-        def pause_ms(count: int, reached: int) -> float:
+        async def pace(chunk: Chunk) -> None:
+            self.records += chunk.count
+            self._size_bytes += chunk.size_bytes
+            reached = int.from_bytes(chunk.copies[0].key[:2], "big") if chunk.copies else first - 1
             expected = max(self.records_of_last_pass, self.records * partitions / ((reached - first) % partitions + 1))
-            return count * min(SWEEP_PAUSE_MS / SWEEP_CHUNK_RECORDS, self.interval_ms() / 2 / max(1, expected))
+            record_ms = min(SWEEP_PAUSE_MS / SWEEP_CHUNK_RECORDS, self.interval_ms() / 2 / max(1, expected))
+            # The pauses limit a pass, so a chunk costs only one operation. Busy clients would otherwise outrun it.
+            await self._streamer.rest(min(chunk.count, 1), chunk.count * record_ms)
 
         try:
-            await self._walk(first.to_bytes(2, "big"), partitions.to_bytes(2, "big"), pause_ms)
-            await self._walk(bytes(2), first.to_bytes(2, "big"), pause_ms)
+            await self._walk(partition_range(first, partitions), pace)
+            await self._walk(partition_range(0, first), pace)
         except StorageError as error:
-            self._strays.clear()
             log.error("cannot read all stored records: %s", error)
             return
         for whole in (False, True):
@@ -184,65 +164,57 @@ class Sweep:
         self._collector.on_pass_ended()
         self.on_pass(self._size_bytes)
 
-    async def _walk(self, start: bytes, end: bytes, pause_ms: Callable[[int, int], float] | None = None) -> int:
-        """Go through the storage keys start ≤ key < end; returns how many there were.
-
-        For a pass, `pause_ms(records, partition)` gives the pause after each chunk. Other walks have none.
-        """
-        read = 0
-        while start < end and not self._stopped:
-            partition = start[0] << 8 | start[1]
-            upto = min(end, (partition + SWEEP_CHUNK_PARTITIONS).to_bytes(2, "big"))
-            count, size_bytes, last = self._chunk(start, upto)
-            read += count
-            if pause_ms is not None:
-                self.records += count
-                self._size_bytes += size_bytes
-            # A pass pays less: it is paced already, and clients that keep the node busy must not outrun it.
-            operations = min(count, 1) if pause_ms is not None else -(-count // SCAN_RECORDS_PER_OPERATION)
-            await admission(self._ports, self._load.background, operations)
+    async def _walk(self, keys: Range, pace: Pace | None = None) -> int:
+        """Sweep the records in a range, and return their number. Raises `StorageError`."""
+        count = 0
+        async for chunk in self._streamer.records([keys], pace):
+            count += chunk.count
+            strays = self._look_at(chunk)
             await self._propose()
-            strays, self._strays = self._strays, []
-            if strays:
-                await self._hand_over(strays)
-            start = last + b"\x00" if last else upto
-            await pause(self._ports, pause_ms(count, partition) if pause_ms is not None else 0)
-        return read
+            await self._hand_over(strays)
+        return count
 
     async def _propose(self) -> None:
-        while self._full and not self._stopped:
+        while self._full and not self._streamer.stopped:
             await self._collector.propose(self._full.pop(0))
 
-    def _chunk(self, start: bytes, end: bytes) -> tuple[int, int, bytes]:
-        """(records looked at, their size, the last of them or empty if that was the end). Raises `StorageError`."""
-        self._storage.commits.flush()
+    def _look_at(self, chunk: Chunk) -> list[Entry]:
+        """Add the dead records of a chunk to the batches, and return its strays. Raises `StorageError`."""
+        for key in filter(self._drops, chunk.damaged):
+            self._storage.records.remove_damaged(key)  # No exchange covers this partition any more.
         horizon_ms = self._collector.horizon_ms()
-        count = size_bytes = 0
-        last = b""
-        self._dead = []
-        for key, stored in self._ports.engine.scan(Space.DATA, start, end):
-            count += 1
-            size_bytes += len(key) + len(stored)
-            self._look_at(key, stored, horizon_ms)
-            if count >= SWEEP_CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES:
-                last = key
-                break
-        if self._dead:
-            self._add_to_batches(horizon_ms)
-        return count, size_bytes, last
+        dead: list[tuple[Copy, Record]] = []
+        strays: list[Entry] = []
+        for copy in chunk.copies:
+            try:
+                bucket, placement = self._placed(copy.key)
+                if not placement.stores:
+                    if self._note_stray(copy.key):
+                        strays.append((copy.key, copy.digest))
+                elif bucket.serialised and pending_in(copy.body) is not None:
+                    self._storage.registers.note_pending(copy.key, copy.body)
+                elif placement.all_replicas[0] == self._ports.number and self._view.ring.transition is None:
+                    record = decode_record(copy.body)
+                    if self._is_over(copy.key, bucket, record, horizon_ms):
+                        dead.append((copy, record))
+            except (msgspec.DecodeError, IndexError):
+                self._ports.count("records_unreadable")
+                log.error("a stored record is whole and cannot be read (key %r)", copy.key)
+        if dead:
+            self._add_to_batches(dead, horizon_ms)
+        return strays
 
-    def _add_to_batches(self, horizon_ms: int) -> None:
+    def _add_to_batches(self, dead: list[tuple[Copy, Record]], horizon_ms: int) -> None:
         """Add the dead records of a chunk, except those that an earlier pass has proposed."""
-        dead, self._dead = self._dead, []
-        waiting = self._collector.waiting_between(dead[0][0], dead[-1][0])
+        waiting = self._collector.waiting_between(dead[0][0].key, dead[-1][0].key)
         overdue_ms = horizon_ms - int(2 * (self.interval_ms() + self._ports.options.collect_quiet_ms))
-        for key, digest, size_bytes, record in dead:
-            if digest in waiting:
+        for copy, record in dead:
+            if copy.digest in waiting:
                 continue
             batch = self._batches[collected(record, horizon_ms) is None]
-            batch.entries.append((key, digest))
+            batch.entries.append((copy.key, copy.digest))
             batch.horizon_ms = max(batch.horizon_ms, horizon_ms)
-            batch.size_bytes += size_bytes
+            batch.size_bytes += len(copy.body)
             batch.overdue += collectable(record, overdue_ms)
             if len(batch.entries) >= COLLECT_BATCH_ENTRIES or batch.size_bytes >= SCAN_CHUNK_BYTES:
                 self._close_batch(batch.whole)
@@ -252,37 +224,13 @@ class Sweep:
             self._full.append(self._batches[whole])
             self._batches[whole] = Batch(whole)
 
-    def _look_at(self, key: bytes, stored: bytes, horizon_ms: int) -> None:
-        """Check one record and note what is to be done with it."""
-        try:
-            digest, _, body = unpack(key, stored)
-        except DamagedRecord:
-            self._storage.records.on_damaged(key)
-            if self._drops(key):
-                self._storage.records.remove_damaged(key)  # No exchange looks at this partition any more.
-            return
-        try:
-            bucket, placement = self._placed(key)
-            if not placement.stores:
-                self._note_stray(key, digest)
-            elif bucket.serialised and pending_in(body) is not None:
-                self._storage.registers.note_pending(key, body)
-            elif placement.all_replicas[0] == self._ports.number and self._view.ring.transition is None:
-                record = decode_record(body)
-                if self._is_over(key, bucket, record, horizon_ms):
-                    self._dead.append((key, digest, len(stored), record))
-        except (msgspec.DecodeError, IndexError):
-            # Whole by its checksum, so it was stored like this: reported, left as it is, and passed over.
-            self._ports.count("records_unreadable")
-            log.error("a stored record is whole and cannot be read (key %r)", key)
-
-    def _note_stray(self, key: bytes, digest: int) -> None:
+    def _note_stray(self, key: bytes) -> bool:
+        """Record that this node holds a key that it does not replicate. True if it may be handed over now."""
         if self._storage.withheld.holds(key):
             self._storage.withheld.note(key)
-            return
+            return False
         self._unfinished.add(key[0] << 8 | key[1])
-        if self._drops(key):
-            self._strays.append((key, digest))
+        return self._drops(key)
 
     def _is_over(self, key: bytes, bucket: BucketView, record: Record, horizon_ms: int) -> bool:
         """May any of it be collected? First goes what the last write has beaten. Raises `StorageError`."""
@@ -323,7 +271,7 @@ class Sweep:
             for bucket in buckets if not self._read_only_mode.broken else []:
                 start = storage_key(partition, bucket, b"") if bucket != DEFAULTS else partition.to_bytes(2, "big")
                 try:
-                    await self._walk(start, prefix_end(start))
+                    await self._walk(range_of(start))
                 except StorageError as error:
                     log.error("siblings in partition %d could not be looked for: %s", partition, error)
 
@@ -350,13 +298,13 @@ class Sweep:
         left = self.kept_no_more()
         if left:
             log.info("handing over records of %d partitions that this node no longer replicates", len(left))
-        while (left or self._expects_withheld()) and self._view.ring.transition is None and not self._stopped:
+        while (left or self._expects_withheld()) and self._view.ring.transition is None and not self._streamer.stopped:
             read = 0
             for partition in left:
                 if self._read_only_mode.broken or self._view.ring.transition is not None:
                     break
-                write_replicas = [strays.all_replicas for strays in self._strays_of(partition)]
-                if not all(self._are_enough(sum(map(self._peers.usable, those)), those) for those in write_replicas):
+                replicas = [strays.all_replicas for strays in self._strays_of(partition)]
+                if not all(self._are_enough(sum(map(self._peers.usable, those)), those) for those in replicas):
                     continue
                 try:
                     read += await self._clear_partition(partition)
@@ -371,7 +319,7 @@ class Sweep:
         """Returns the number of its records. Raises `StorageError`."""
         withholds = self._storage.withheld.given_up and not self._view.is_member
         self._unfinished.discard(partition)
-        read = await self._walk(partition.to_bytes(2, "big"), (partition + 1).to_bytes(2, "big"))
+        read = await self._walk(partition_range(partition, partition + 1))
         if withholds and partition not in self._unfinished:
             self._only_withheld.add(partition)
         return read
@@ -380,10 +328,10 @@ class Sweep:
         """Withheld hints become records (`handoff`)."""
         return self._storage.withheld.given_up and bool(self._storage.hints.by_replica)
 
-    def _are_enough(self, count: int, write_replicas: tuple[int, ...]) -> bool:
-        """May this node forget what so many of its `write_replicas` have? Usually all have to. A node that has left the
+    def _are_enough(self, count: int, replicas: tuple[int, ...]) -> bool:
+        """May this node forget what so many of its `replicas` have? Usually all have to. A node that has left the
         cluster does not wait for a minority that is away: a majority makes a write, and repairs the others."""
-        return count == len(write_replicas) or (not self._view.is_member and count > len(write_replicas) // 2)
+        return count == len(replicas) or (not self._view.is_member and count > len(replicas) // 2)
 
     def kept_no_more(self) -> list[int]:
         """Partitions that hold something that this node does not keep, and does not withhold."""
@@ -409,33 +357,30 @@ class Sweep:
         groups: dict[tuple[int, ...], list[Entry]] = {}
         for entry in filter(lambda found: self._drops(found[0]), entries):
             groups.setdefault(self._placed(entry[0])[1].all_replicas, []).append(entry)
-        for write_replicas, group in groups.items():
+        for replicas, group in groups.items():
             for first in range(0, len(group), HOLDS_ENTRIES_MAX):
                 batch = group[first : first + HOLDS_ENTRIES_MAX]
-                await admission(self._ports, self._load.background, 1 + len(batch) // SCAN_RECORDS_PER_OPERATION)
+                await admission(self._ports, self._background, 1 + len(batch) // SCAN_RECORDS_PER_OPERATION)
                 if self._view.version != version:
                     return
-                await self._ask_holders(write_replicas, batch, version)
+                await self._ask_holders(replicas, batch, version)
 
-    async def _ask_holders(self, write_replicas: tuple[int, ...], batch: list[Entry], version: int) -> None:
-
-        def question(number: int) -> PeerMessage:
-            return HoldsAsk(number, COLLECT_TIMEOUT_MS, version, batch)
-
-        replies = await answers(self._peers, write_replicas, question, COLLECT_TIMEOUT_MS)
-        held = {home: frozenset(found.places) for home, found in replies.items() if found.status == Status.OK}
+    async def _ask_holders(self, replicas: tuple[int, ...], batch: list[Entry], version: int) -> None:
+        """Send each record of `batch` to the replicas that lack it, and remove it when enough of them hold it."""
+        replies = await self._streamer.ask_holders(replicas, batch, version, COLLECT_TIMEOUT_MS)
+        held = {member: frozenset(found.places) for member, found in replies.items() if found.status == Status.OK}
         for place, (key, digest) in enumerate(batch):
-            lacking = [home for home, places in held.items() if place not in places]
+            lacking = [member for member, places in held.items() if place not in places]
             if self._view.version != version:
                 return
             given = not lacking or await self._give(lacking, key, digest)
-            if given and self._are_enough(len(held), write_replicas) and self._view.version == version:
+            if given and self._are_enough(len(held), replicas) and self._view.version == version:
                 self._storage.records.remove(key, digest, no_waiter, None)
                 self._ports.count("strays_handed_over")
 
-    async def _give(self, write_replicas: list[int], key: bytes, digest: int) -> bool:
-        """Send a record to `write_replicas`: have all taken it in?"""
-        await admission(self._ports, self._load.background, 1)
+    async def _give(self, replicas: list[int], key: bytes, digest: int) -> bool:
+        """Send a record to `replicas`: have all taken it in?"""
+        await admission(self._ports, self._background, 1)
         bucket, placement = self._placed(key)
         try:
             stored = self._storage.records.read_written(key, remember=False)
@@ -446,22 +391,13 @@ class Sweep:
         body, version = stored[2], self._view.version
         if not (self._view.is_member or bucket.serialised) and _has_ballot(body):
             # This node may have missed the change of `conflicts`. Merged into another copy, a lost proposal would win.
-            found = await answers(
-                self._peers,
-                write_replicas,
-                lambda id: Read(id, COLLECT_TIMEOUT_MS, version, key, False),
-                COLLECT_TIMEOUT_MS,
-            )
+            found = await self._streamer.fetch(replicas, key, version, COLLECT_TIMEOUT_MS, with_body=False)
             if any(reply.status == Status.OK for reply in found.values()):
                 return True
-            if sum(reply.status == Status.ABSENT for reply in found.values()) < len(write_replicas):
+            if sum(reply.status == Status.ABSENT for reply in found.values()) < len(replicas):
                 return False
-
-        def question(number: int) -> PeerMessage:
-            return Write(number, COLLECT_TIMEOUT_MS, version, key, body, bucket.flags)
-
-        replies = await answers(self._peers, write_replicas, question, COLLECT_TIMEOUT_MS)
-        return all(home in replies and replies[home].status == Status.OK for home in write_replicas)
+        stored_by = await self._streamer.send(replicas, key, body, bucket, version, COLLECT_TIMEOUT_MS)
+        return len(stored_by) == len(replicas)
 
 
 def _has_ballot(body: bytes) -> bool:

@@ -16,7 +16,7 @@ from quorate.dynamo.versions.records import RecordStore
 from quorate.node.batches.batch_replica import BatchReplica
 from quorate.node.listing import scanner
 from quorate.node.plain import get
-from quorate.node.tombstones import sweep
+from quorate.node.repair import streamer
 from quorate.storage.envelope import HEADER_BYTES, digest_of
 from quorate_testing.sim.faults import BIT_FLIP
 from quorate_testing.sim.mutants.patches import Patches
@@ -104,7 +104,7 @@ def damaged_records_are_returned(patches: Patches) -> None:
         return digest_of(key, body), int.from_bytes(stored[HEADER_BYTES - 8 : HEADER_BYTES], "big"), body
 
     patches.replace(records, "unpack", unpack)
-    patches.replace(sweep, "unpack", unpack)
+    patches.replace(streamer, "unpack", unpack)
 
 
 @mutant(

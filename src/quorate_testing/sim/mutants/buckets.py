@@ -6,13 +6,13 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.dynamo.hints.handoff import Handoff
 from quorate.dynamo.quorum.messages import FLAG_LAST_WRITE_WINS
 from quorate.dynamo.ring.view import BucketView
 from quorate.node.buckets import bucket_changes
 from quorate.node.membership.paxos import decisions
 from quorate.node.membership.plans import advance, succession
 from quorate.node.membership.view import NodeView
+from quorate.node.repair.handoff import NodeHandoff
 from quorate_testing.sim.faults import MEMBERSHIP, PROPERTIES
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -95,7 +95,7 @@ def nodes_never_keep_siblings_again(patches: Patches) -> None:
     "the replica must get later values and the bucket must change while a hint waits; a scenario covers it",
 )
 def hints_go_by_what_the_bucket_was(patches: Patches) -> None:
-    def message(self: Any, number: int, member: int, stored_key: bytes, hint: Any, timeout_ms: int) -> Any:
-        return replace(genuine(self, number, member, stored_key, hint, timeout_ms), flags=hint.flags)
+    def message(self: Any, number: int, member: int, key: bytes, hint: Any, timeout_ms: int) -> Any:
+        return replace(genuine(self, number, member, key, hint, timeout_ms), flags=hint.flags)
 
-    genuine = patches.replace(Handoff, "_message", message)
+    genuine = patches.replace(NodeHandoff, "_message", message)

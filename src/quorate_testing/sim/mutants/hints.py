@@ -1,13 +1,13 @@
-"""Planted bugs in hinted handoff: what is kept for a home that is away, until it has it."""
+"""Planted bugs in hinted handoff: the writes that wait for an unreachable replica."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from quorate.dynamo.hints import store
 from quorate.dynamo.hints.handoff import Handoff
 from quorate.dynamo.hints.store import HintStore
 from quorate.dynamo.quorum.put_operation import PutOperation
+from quorate.node.repair.handoff import NodeHandoff
 from quorate_testing.sim.faults import DAYS, ONE_DOWN
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -16,17 +16,17 @@ from quorate_testing.sim.options import SimOptions
 
 @mutant("A hint is deleted when it is sent, before the replica has it.", ("hint", "D"))
 def a_hint_is_dropped_as_soon_as_it_is_sent(patches: Patches) -> None:
-    def hand_over(self: Any, home: Any, delivery: Any, stored_key: bytes, stored: bytes) -> None:
+    def hand_over(self: Any, delivery: Any, stored_key: bytes, stored: bytes) -> None:
         self._storage.hints.remove_if_unchanged(stored_key, stored)
-        genuine(self, home, delivery, stored_key, stored)
+        genuine(self, delivery, stored_key, stored)
 
     genuine = patches.replace(Handoff, "_hand_over", hand_over)
 
 
 @mutant("A hint that was refused or not answered counts as delivered.", ("hint", "D"))
 def a_failed_delivery_counts_as_success(patches: Patches) -> None:
-    def settled(self: Any, home: Any, delivery: Any, stored_key: bytes, stored: bytes, *, gone: bool) -> None:
-        genuine(self, home, delivery, stored_key, stored, gone=True)
+    def settled(self: Any, delivery: Any, stored_key: bytes, stored: bytes, *, gone: bool) -> None:
+        genuine(self, delivery, stored_key, stored, gone=True)
 
     genuine = patches.replace(Handoff, "_on_outcome", settled)
 
@@ -47,8 +47,8 @@ def a_hint_is_removed_although_it_has_changed(patches: Patches) -> None:
 
 @mutant("A restarted node ignores its hints.", ("hint",))
 def hints_are_forgotten_at_a_restart(patches: Patches) -> None:
-    def init(self: Any, **parts: Any) -> None:
-        genuine(self, **parts)
+    def init(self: Any, *parts: Any) -> None:
+        genuine(self, *parts)
         self.by_replica = {}
 
     genuine = patches.replace(HintStore, "__init__", init)
@@ -66,7 +66,7 @@ def a_put_keeps_no_hint_for_whom_it_misses(patches: Patches) -> None:
 
 @mutant("A second write for the same hint is lost.", ("W", "hint", "D"))
 def a_second_write_for_a_home_is_not_merged_into_its_hint(patches: Patches) -> None:
-    patches.replace(store, "_merged", lambda old, new, merge: old)
+    patches.replace(HintStore, "_merged", lambda self, key, old, new: old)
 
 
 @mutant(
@@ -76,11 +76,11 @@ def a_second_write_for_a_home_is_not_merged_into_its_hint(patches: Patches) -> N
     "a replica must be away for hours",
 )
 def hints_expire(patches: Patches) -> None:
-    def hand_over(self: Any, home: Any, delivery: Any, stored_key: bytes, stored: bytes) -> None:
+    def hand_over(self: Any, delivery: Any, stored_key: bytes, stored: bytes) -> None:
         if delivery.redirected:
-            self._on_outcome(home, delivery, stored_key, stored, gone=True)
+            self._on_outcome(delivery, stored_key, stored, gone=True)
         else:
-            genuine(self, home, delivery, stored_key, stored)
+            genuine(self, delivery, stored_key, stored)
 
     genuine = patches.replace(Handoff, "_hand_over", hand_over)
 
@@ -92,4 +92,4 @@ def hints_expire(patches: Patches) -> None:
     "replicas leave only when members change",
 )
 def hints_wait_for_homes_that_are_gone(patches: Patches) -> None:
-    patches.replace(Handoff, "_targets", lambda self, home, stored_key, redirected: [home])
+    patches.replace(NodeHandoff, "_targets", lambda self, delivery, key: [delivery.replica])

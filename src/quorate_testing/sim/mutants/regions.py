@@ -45,11 +45,11 @@ def writes_of_other_regions_are_not_passed_on(patches: Patches) -> None:
 
 @mutant("Hints for another region expire if it stays away.", ("hint", "D"), _CUT, _WHY)
 def hints_for_other_regions_expire(patches: Patches) -> None:
-    def hand_over(self: Any, home: Any, delivery: Any, stored_key: bytes, stored: bytes) -> None:
-        if delivery.redirected and self._view.region_of[home] != self._view.region:
-            self._on_outcome(home, delivery, stored_key, stored, gone=True)
+    def hand_over(self: Any, delivery: Any, stored_key: bytes, stored: bytes) -> None:
+        if delivery.redirected and self._view.region_of[delivery.replica] != self._view.region:
+            self._on_outcome(delivery, stored_key, stored, gone=True)
         else:
-            genuine(self, home, delivery, stored_key, stored)
+            genuine(self, delivery, stored_key, stored)
 
     genuine = patches.replace(Handoff, "_hand_over", hand_over)
 

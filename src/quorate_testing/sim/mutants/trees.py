@@ -60,7 +60,7 @@ def exchanges_go_one_way(patches: Patches) -> None:
         pass
 
     async def run(self: Any) -> Any:
-        return await genuine(self) if self._ports.number > self._peer else self.figures
+        return await genuine(self) if self._ports.number > self.peer else self.figures
 
     patches.replace(Exchange, "_give", give)
     genuine = patches.replace(Exchange, "run", run)

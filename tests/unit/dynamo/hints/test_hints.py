@@ -10,9 +10,9 @@ from quorate.dynamo.hints.hint import Hint, hint_key, pack_hint, split_hint_key,
 from quorate.dynamo.hints.store import HintStore
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Record, Sibling, decode_record, encode_record
-from quorate.node.pages.replica.store import PageStore
-from quorate.node.retries.deduplication_store import DeduplicationStore
+from quorate.dynamo.versions.values import Values
 from quorate.storage.commit_queue import CommitQueue
+from tests.unit.dynamo.hints.node_ports import node_ports
 from tests.unit.small_cluster import DictEngine, Ports, World
 
 KEY = b"\x00\x01\x01bkey"
@@ -29,21 +29,14 @@ class Bench:
         self.world = World()
         self.ports = Ports(self.world)
         self.engine = DictEngine(self.ports)
-        self.counted: list[str] = []
         self.bytes_max = bytes_max
         self.restart()
 
     def restart(self) -> None:
         self.commits = CommitQueue(self.engine, self.ports, lambda error: None)
-        self.store = HintStore(
-            endings=DeduplicationStore(self.engine, self.commits),
-            pages=PageStore(self.commits, self.ports, lambda event: None),
-            engine=self.engine,
-            commits=self.commits,
-            clock=self.ports,
-            bytes_max=self.bytes_max,
-            count=self.counted.append,
-        )
+        ports = node_ports(self.engine, self.ports, hints_bytes_max=self.bytes_max)
+        self.counted = ports.counters
+        self.store = HintStore(ports, self.commits, Values())
 
     def keep(self, home: int, key: bytes = KEY, body: bytes | None = None, actor: int = 0) -> None:
         self.store.keep(home, key, body if body is not None else record(7), 0, actor)
@@ -111,7 +104,7 @@ def test_the_bound_on_bytes_is_exact_and_what_is_above_is_refused_and_counted() 
     with pytest.raises(Overloaded) as refused:
         bench.keep(5)
     assert refused.value.retry_after_ms > 0
-    assert bench.counted.count("hints_refused") == 1
+    assert bench.counted["hints_refused"] == 1
     with pytest.raises(Overloaded):
         bench.keep(3, body=record(8))
     bench.keep(3)  # The same again grows nothing.

@@ -10,9 +10,10 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.dynamo.gossip.gossip import GossipSyn
-from quorate.dynamo.repair.anti_entropy import MUCH_MOVED, ranges_text
+from quorate.dynamo.repair.anti_entropy import MUCH_MOVED
 from quorate.dynamo.repair.messages import TreeRoots
 from quorate.net.waits import Wait, admission, pause, run, together
+from quorate.node.repair.anti_entropy import ranges_text
 from tests.unit.exchange_cluster import ROOTS, damage, held, names, plant, record_of, sent
 from tests.unit.small_cluster import SmallCluster
 

@@ -353,7 +353,7 @@ def test_a_node_that_stops_sends_no_more() -> None:
 
 def test_a_node_that_is_fenced_sends_no_more() -> None:
     _, reason = interrupted(lambda cluster: cluster.nodes[1].on_disk_failed(StorageError("Input/output error")))
-    assert reason == "this node is fenced"
+    assert reason == "this node is in read-only mode"
 
 
 def test_a_node_whose_ring_has_changed_begins_anew() -> None:

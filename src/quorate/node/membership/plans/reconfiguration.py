@@ -23,7 +23,6 @@ from quorate.base.plain_text import shell_word
 from quorate.dynamo.gossip.gather import Answers, ask
 from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.repair.anti_entropy import ranges_text
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.schemes import Quorum, scheme_of
 from quorate.dynamo.ring.transition import Stage, StagedRing, side_of
@@ -54,6 +53,7 @@ from quorate.node.membership.reachable_members import Present, find_reachable
 from quorate.node.membership.regions import tokens_by_member
 from quorate.node.membership.view import NodeView
 from quorate.node.membership.workers import called
+from quorate.node.repair.anti_entropy import ranges_text
 from quorate.node.reports.messages import StatusRequest
 from quorate.node.store import Admin, MembershipChange, Remedy
 from quorate.node.transactions.partial_transactions import Survey, refusal, remedied, remedy_warnings

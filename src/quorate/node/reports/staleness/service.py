@@ -30,13 +30,9 @@ from quorate.base.limits import (
     STALENESS_TRIALS,
     STALENESS_WAITING_MAX,
 )
-from quorate.base.node_ports import Ports
-from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.ring.view import BucketView
 from quorate.net.waits import Wait, pause, run
-from quorate.node.membership.view import NodeView
-from quorate.node.peers.peers import NodePeers
-from quorate.node.regions.replication import CrossRegionReplication
+from quorate.node.context import NodeContext
 from quorate.node.reports.region_lag import RegionLag
 from quorate.node.reports.staleness.figures import configurations, links_of, resolution
 from quorate.node.reports.staleness.one_way_latencies import Draw, Measured
@@ -63,21 +59,13 @@ class _Computed:
 class Staleness:
     """Answers `node.store.Store.staleness`."""
 
-    def __init__(
-        self,
-        ports: Ports,
-        read_only_mode: ReadOnlyMode,
-        view: NodeView,
-        peers: NodePeers,
-        storage: NodeStorage,
-        cross_region: CrossRegionReplication,
-    ) -> None:
-        self._ports = ports
-        self._read_only_mode = read_only_mode
-        self._view = view
-        self._peers = peers
-        self._storage = storage
-        self._region_lag = RegionLag(ports, view, peers, cross_region, storage.hints)
+    def __init__(self, node: NodeContext) -> None:
+        self._ports = node.ports
+        self._read_only_mode = node.read_only_mode
+        self._view = node.view
+        self._peers = node.peers
+        self._storage = node.storage
+        self._region_lag = RegionLag(node.ports, node.view, node.peers, node.cross_region, node.storage.hints)
         self._kept: dict[_Kind, _Computed] = {}
         self._waiting: list[tuple[bytes, Reply]] = []
         self._running = False

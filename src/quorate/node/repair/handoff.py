@@ -1,0 +1,63 @@
+"""Hinted handoff in a full node, which has regions, may leave the cluster, and needs some hints for other work."""
+
+from __future__ import annotations
+
+from quorate.dynamo.hints.handoff import Delivery, Handoff
+from quorate.dynamo.hints.hint import Hint, split_hint_key
+from quorate.net.messages import PeerMessage
+from quorate.node.consensus.registers import trace_in
+from quorate.node.context import NodeContext
+from quorate.node.regions.messages import FarWrite
+
+
+class NodeHandoff(Handoff):
+    """Decides for each hint whether it waits, is dropped, or goes to other members than in the paper."""
+
+    def __init__(self, node: NodeContext) -> None:
+        super().__init__(node.parts)
+        self._node = node
+
+    def _send(self, delivery: Delivery, stored_key: bytes, stored: bytes, hint: Hint) -> None:
+        key, storage = split_hint_key(stored_key)[1], self._node.storage
+        if storage.lone_spans.holds(key):  # It may hold late writes (`node.buckets.late_writes`).
+            self._on_outcome(delivery, stored_key, stored, gone=False)
+        elif self._view.discards(key):
+            self._on_outcome(delivery, stored_key, stored, gone=True)
+        elif self._withholds(key, hint) and not self._view.is_member:
+            storage.withheld.note(key)
+            self._merge_here(delivery, stored_key, stored, hint)  # It is withheld together with the records.
+        else:
+            super()._send(delivery, stored_key, stored, hint)
+
+    def _withholds(self, key: bytes, hint: Hint) -> bool:
+        """True if `key` must not leave this node. The hint may be the only trace here of a transaction on it."""
+        storage = self._node.storage
+        if storage.withheld.given_up and (trace := trace_in(hint.body)):
+            storage.registers.traced.note(key, trace)
+        return storage.withheld.holds(key)
+
+    def _targets(self, delivery: Delivery, key: bytes) -> list[int]:
+        view, replica, placement = self._node.view, delivery.replica, self._view.placement_of(key)
+        if key[0] << 8 | key[1] in self._node.bootstrap.held_back or self._node.storage.withheld.holds(key):
+            return []
+        if view.is_member and view.bucket_of(key).converting:
+            return []  # `node.buckets.conversion` sends it to all replicas.
+        if not view.is_member and not (replica in placement.all_replicas and self._peers.usable(replica)):
+            # A node that has left cannot wait for absent replicas: its peers will soon refuse it.
+            return [member for member in placement.write_replicas if self._peers.usable(member)]
+        if replica not in placement.all_replicas:
+            far = [self._peers.first_usable(region) or region[0] for region in placement.far]
+            return [*placement.write_replicas, *far]
+        for region in placement.far:
+            if delivery.redirected and replica in region:
+                return [member for member in region if member != replica]
+        return super()._targets(delivery, key)
+
+    def _message(self, number: int, member: int, key: bytes, hint: Hint, timeout_ms: int) -> PeerMessage:
+        """A replica in another region gets a `FarWrite`, which it passes on to the other replicas there."""
+        placement = self._view.placement_of(key)
+        if member in placement.write_replicas or (
+            self._ports.number in placement.copies and member in placement.copies
+        ):
+            return super()._message(number, member, key, hint, timeout_ms)
+        return FarWrite(number, timeout_ms, self._view.version, key, hint.body, self._view.bucket_of(key).flags)

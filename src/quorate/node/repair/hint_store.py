@@ -1,0 +1,33 @@
+"""The hint store of a full node."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from quorate.base.node_ports import Ports
+from quorate.dynamo.hints.hint import Hint
+from quorate.dynamo.hints.store import DecodedHint, HintStore
+from quorate.dynamo.quorum.messages import FLAG_REGISTER
+from quorate.dynamo.versions.values import Values
+from quorate.node.consensus.registers import joined
+from quorate.node.retries.deduplication_store import DeduplicationStore
+from quorate.storage.commit_queue import CommitQueue
+
+
+class NodeHintStore(HintStore):
+    """Also stores the hints of `conflicts=none` keys, and the deduplication entries of hinted writes."""
+
+    def __init__(self, ports: Ports, commits: CommitQueue, values: Values, deduplication: DeduplicationStore) -> None:
+        super().__init__(ports, commits, values)
+        self._deduplication = deduplication
+
+    def _merged(self, key: bytes, old: DecodedHint, new: DecodedHint) -> DecodedHint:
+        if not new.hint.flags & FLAG_REGISTER:
+            return super()._merged(key, old, new)
+        # A plain merge would drop the ballots, which alone order the copies of a conflicts=none key.
+        body = joined([old.hint.body, new.hint.body], partial(self._values.merged, key))
+        return DecodedHint(Hint(new.hint.flags, new.hint.actor, body), new.record)
+
+    def _on_accepted(self, key: bytes, old: DecodedHint | None, new: DecodedHint) -> None:
+        if not new.hint.flags & FLAG_REGISTER:
+            self._deduplication.note(key, None if old is None else old.record, new.record, is_hint=True)
