@@ -141,6 +141,14 @@ groups:
         annotations:
           summary: "{{ $value }} damaged records on {{ $labels.instance }} are not restored"
 
+      - alert: QuorateBackupOverdue
+        expr: time() - max by (job) (quorate_last_backup_seconds) > 26 * 3600
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The last good backup is {{ $value | humanizeDuration }} old"
+
       # Replicas
       - alert: QuorateHintsStay
         expr: |

@@ -414,8 +414,7 @@ class NodeProcess:
     def _make_backups(self, node: Node, scheduler: LoopScheduler) -> BackupService | None:
         if self._store is None:
             return None
-        copy = self._directory.store_path / "backup"
-        return BackupService(self._standing.identity, node, self._store.copy_to, copy, scheduler)
+        return BackupService(self._standing.identity, node, self._store.copy_to, self._directory, scheduler)
 
     def _make_interfaces(
         self, node: Node, clock: Clock, scheduler: LoopScheduler, backups: BackupService | None

@@ -9,6 +9,7 @@ import click
 import pytest
 
 from quorate.cli.common.paths import LocalPath
+from quorate.cli.common.s3 import PathOrS3
 from quorate.cli.import_export.export_files import written
 from quorate.cli.main import COMMANDS, cli, run
 
@@ -29,10 +30,22 @@ def test_every_path_of_every_command_refuses_urls():
 
     own = [cli.get_command(None, name) for name, (module, _) in COMMANDS.items() if module]
     kinds = {type(one.type) for command in own for one in parameters(command) if isinstance(one.type, click.Path)}
-    assert kinds == {LocalPath}
+    assert kinds == {LocalPath, PathOrS3}
 
 
-@pytest.mark.parametrize("url", ["s3://b/x", "file:///x", "git+ssh://h/x", "s3:/b", "nas:/b", "ann@nas:b"])
+@pytest.mark.parametrize(
+    "url",
+    [
+        "gs://b/x",
+        "s3://key:secret@b/x",
+        "s3://bucket/../x",
+        "file:///x",
+        "git+ssh://h/x",
+        "s3:/b",
+        "nas:/b",
+        "ann@nas:b",
+    ],
+)
 @pytest.mark.parametrize("command", [("backup",), ("export", "b"), ("restore",)])
 def test_a_url_does_not_become_a_local_name(tmp_path, command, url):
     assert run([*command, url]) == 2

@@ -150,3 +150,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: quorate, instance: a}
             exp_annotations: {summary: a refuses 4 logins per second}
+
+  - name: Node b has missed the last backup, which becomes overdue a day later.
+    interval: 5m
+    input_series:
+      - {series: 'quorate_last_backup_seconds{job="quorate", instance="a"}', values: 7200x360}
+      - {series: 'quorate_last_backup_seconds{job="quorate", instance="b"}', values: 60x360}
+    alert_rule_test:
+      - {alertname: QuorateBackupOverdue, eval_time: 27h, exp_alerts: []}
+      - alertname: QuorateBackupOverdue
+        eval_time: 29h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate}
+            exp_annotations: {summary: The last good backup is 1d 3h 0m 0s old}

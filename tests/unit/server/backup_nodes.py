@@ -13,6 +13,8 @@ from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.transition import staged
 from quorate.node.membership.create import create_ring
 from quorate.node.membership.metadata import ClusterMetadata
+from quorate.server.backups.in_s3 import S3PartWriter
+from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import Part, StoredFile
 from quorate.server.backups.writer import PartWriter, Progress
 from tests.unit.small_cluster import member
@@ -35,6 +37,7 @@ class Node:
         self.cluster_id = "c" * 32
         self.copy = path / f"{self.name}-copy"
         self.folder = path / "backups"
+        self.s3: ObjectStore | None = None
         self.engine = RocksDbEngine(path / self.name, lambda callback: callback())
 
     def write(self, *keys: bytes) -> None:
@@ -51,7 +54,8 @@ class Node:
         progress = Progress()
         if cancelled:
             progress.cancelled.set()
-        writer = PartWriter(self.folder, backup_id, self.cluster_id, self.name, full, describe, progress)
+        how = (backup_id, self.cluster_id, self.name, full, describe, progress)
+        writer = PartWriter(self.folder, *how) if self.s3 is None else S3PartWriter(self.s3, *how)
         writer.write(self.copy_store, self.copy)
         return progress
 

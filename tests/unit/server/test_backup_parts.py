@@ -19,7 +19,7 @@ from quorate.server.backups.parts import (
     read_backup,
     verify,
 )
-from quorate.server.backups.writer import BackupFailed, prune
+from quorate.server.backups.writer import BackupFailed, PartWriter, prune
 from tests.unit.server.backup_nodes import IDS, Node
 
 
@@ -94,18 +94,17 @@ def test_a_folder_has_the_backups_of_one_cluster_in_their_order(node: Node) -> N
 
 
 @pytest.mark.extended
-def test_only_one_of_two_clusters_gets_a_new_folder(tmp_path: Path) -> None:
+def test_only_one_of_two_clusters_gets_a_new_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Both make their first backup in it in the same second: neither sees a part of the other when it begins."""
     node, other = Node(tmp_path, 1), Node(tmp_path, 2)
     other.cluster_id = "d" * 32
-    copy_store = node.copy_store
 
-    def interrupted(copy: Path) -> None:
+    def interrupted(*_: object) -> None:
+        monkeypatch.undo()
         with pytest.raises(BackupFailed, match="of another cluster, cccc"):
             other.back_up(IDS[0])
-        copy_store(copy)
 
-    node.copy_store = interrupted  # type: ignore[method-assign]
+    monkeypatch.setattr(PartWriter, "_check_room", interrupted)
     node.back_up(IDS[0])
     assert list(read_backup(node.folder, IDS[0]).parts) == ["n1"]
     with pytest.raises(BackupFailed, match="another cluster"):

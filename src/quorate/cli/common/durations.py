@@ -20,12 +20,12 @@ def in_seconds(text: str) -> str:
     return f"{seconds.normalize():f}"
 
 
-class Duration(click.ParamType):
+class Duration(click.ParamType):  # type: ignore[type-arg]  # Older versions of click have no type argument.
     """An option that takes a duration. `seconds` is the type that converts and checks the number of seconds."""
 
     name = "duration"
 
-    def __init__(self, seconds: click.ParamType = click.INT) -> None:
+    def __init__(self, seconds: Any = click.INT) -> None:
         self._seconds = seconds
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:

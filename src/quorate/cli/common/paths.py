@@ -16,6 +16,8 @@ _REMOTE = re.compile(r"[A-Za-z0-9][\w+.:-]+:/|[\w.-]+@[\w.-]+:")
 class LocalPath(click.Path):
     """A `Path` on a file system. A URL is refused, or `s3://backups` would become a local folder named `s3:`."""
 
+    refusal = "URLs and remote paths are not supported"
+
     def __init__(self, **options: Any) -> None:
         super().__init__(**{"path_type": Path, **options})
 
@@ -23,8 +25,8 @@ class LocalPath(click.Path):
         if isinstance(value, str) and _REMOTE.match(value):
             # The value is not shown, because a URL can contain a password.
             self.fail(
-                "URLs and remote paths are not supported. Name a path on a local or mounted file system, and copy "
-                "the files with another tool. If this is a local name, begin it with ./",
+                f"{self.refusal}. Name a path on a local or mounted file system, and copy the files with another "
+                "tool. If this is a local name, begin it with ./",
                 param,
                 ctx,
             )

@@ -23,10 +23,11 @@ from quorate.cli.common.durations import Duration
 from quorate.cli.common.options import bucket_bytes, node_options
 from quorate.cli.common.paths import LocalPath
 from quorate.cli.common.retry import PATIENCE_S_DEFAULT, Patience
+from quorate.cli.common.s3 import PathOrS3
 from quorate.cli.connections.bulk_client import BucketSink, ClusterAccess
 from quorate.cli.connections.link import Link
 from quorate.cli.exit_codes import ERROR, OK, NotFound
-from quorate.cli.import_export import dynamodb_rows, export_files
+from quorate.cli.import_export import dynamodb_rows, export_files, s3_files
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.export_format import marked
 from quorate.cli.import_export.exporter import Exporter, can_split_transactions
@@ -40,6 +41,7 @@ from quorate.cli.import_export.table_streams import renew_streams
 from quorate.cli.import_export.whole_export import WholeExport
 from quorate.cli.output.tables import progress_bar
 from quorate.node.buckets.table_names import BUCKET_PREFIX
+from quorate.server.backups.object_store import ObjectStore
 
 REDIS_SCHEMES = ("redis://", "rediss://", "valkey://", "valkeys://")
 _NO_TTL = (
@@ -71,7 +73,7 @@ patience_option = click.option(
     "file",
     required=False,
     metavar="FILE)",
-    type=LocalPath(exists=True, allow_dash=True),
+    type=PathOrS3(exists=True, allow_dash=True),
 )
 @click.option("--key", "key_field", metavar="FIELD", help="Import rows of another program, with their keys in FIELD.")
 @layout_options
@@ -95,12 +97,12 @@ patience_option = click.option(
 @click.option("--redis-certificate", type=_PEM_FILE, help="Client certificate, if Redis asks for one.")
 @click.option("--redis-key", type=_PEM_FILE, help="Key of that certificate, if it is in another file.")
 @node_options
-def import_command(bucket: str, file: Path | None, as_json: bool, **options: Any) -> int:
+def import_command(bucket: str, file: Path | ObjectStore | None, as_json: bool, **options: Any) -> int:
     """Load FILE into BUCKET, or copy the running Redis or Redis Cluster at URL.
 
     FILE was written by `quorate export`: all keys get back their values, siblings, content types and TTLs. With
     --key, it contains JSON or CSV of another program, and each row becomes a JSON value. FILE may be compressed, or -
-    for standard input. It may also be the folder or manifest of a whole DynamoDB export.
+    for standard input. It may also be the folder or manifest of a whole DynamoDB export, or an s3:// URL.
 
     If BUCKET is dynamodb.NAME, each row becomes an item of the table NAME, and --key is not needed.
 
@@ -125,6 +127,9 @@ def import_command(bucket: str, file: Path | None, as_json: bool, **options: Any
     if file is None or any(tls):
         raise click.UsageError("give BUCKET and FILE, or a URL such as redis://127.0.0.1:6379")
     name = bucket_bytes(bucket)
+    if isinstance(file, ObjectStore):
+        file = click.get_current_context().with_resource(s3_files.downloaded(file))
+        settings = settings.beside(Path(file.name))  # The temporary folder does not outlast an interruption.
     with open_saved(file, layout) as source:
         if name.startswith(BUCKET_PREFIX):
             rows = TableTarget(name, settings.node, settings.password).rows_to_add(file, source, key_field, layout)
@@ -154,10 +159,8 @@ def _import_rows(
     settings: Settings,
     as_json: bool,
 ) -> int:
-    node, password, concurrency, patience_s, restart, journal_path, rejects_path = settings
-    beside = _beside(file)
-    journal_path = journal_path or beside.with_name(beside.name + ".quorate-import")
-    rejects_path = rejects_path or beside.with_name(beside.name + ".rejects.jsonl")
+    node, password, concurrency, patience_s, restart, journal_path, rejects_path = settings.beside(_beside(file))
+    assert journal_path is not None and rejects_path is not None
     check_own_files(journal_path, rejects_path, files_read(file))
     name, patience, began = bucket_bytes(bucket), Patience(patience_s), time.monotonic()
 
@@ -227,7 +230,7 @@ def _position(progress: Progress) -> str:
     "export", epilog="\b\nExamples:\n  quorate export carts carts.jsonl\n  quorate export carts | gzip > carts.jsonl.gz"
 )
 @click.argument("bucket")
-@click.argument("file", required=False, type=LocalPath(dir_okay=False, allow_dash=True))
+@click.argument("file", required=False, type=PathOrS3(dir_okay=False, allow_dash=True))
 @click.option("--allow-empty", is_flag=True, help="Write an empty export if BUCKET has no keys and no properties.")
 @click.option(
     "--accept-partial-transactions", "accepts_partial", is_flag=True,
@@ -238,7 +241,7 @@ def _position(progress: Progress) -> str:
 @node_options
 def export_command(
     bucket: str,
-    file: Path | None,
+    file: Path | ObjectStore | None,
     allow_empty: bool,
     accepts_partial: bool,
     concurrency: int,
@@ -247,18 +250,19 @@ def export_command(
     password: str | None,
     as_json: bool,
 ) -> None:
-    """Write every key of BUCKET, with its value or siblings, to FILE or stdout as JSON Lines.
+    """Write every key of BUCKET, with its value or siblings, to FILE, an s3:// URL or stdout as JSON Lines.
 
     FILE appears when it is complete. Clients can go on writing: the export has all of a transaction's writes to BUCKET,
-    or none. For stdout, a conflicts=none bucket is first copied to the temporary folder (TMPDIR).
+    or none. For S3, and for stdout if conflicts=none, it is first written to the temporary folder (TMPDIR).
 
     If BUCKET has no keys and no properties, its name may be misspelled: FILE stays as it is, and the exit code is 4.
     """
     name, patience = bucket_bytes(bucket), Patience(patience_s)
     access = partial(ClusterAccess, node, password, patience.attempt_ms)
-    file = None if file is None or names_stdout(file) else file
-    is_stream = export_files.is_stream(file)
-    with export_files.written(file) as out:
+    file = None if isinstance(file, Path) and names_stdout(file) else file
+    local = s3_files.uploaded(file) if isinstance(file, ObjectStore) else contextlib.nullcontext(file)
+    with local as path, export_files.written(path) as out:
+        is_stream = export_files.is_stream(path)
         count = asyncio.run(_export(access, name, out, is_stream, accepts_partial, concurrency, patience))
         if not (count or allow_empty):
             with Link(node, password) as link:

@@ -21,6 +21,13 @@ class Settings(NamedTuple):
     journal_path: Path | None
     rejects_path: Path | None
 
+    def beside(self, file: Path) -> Settings:
+        """Return these settings with the default paths of the journal and the report, which are named after `file`."""
+        return self._replace(
+            journal_path=self.journal_path or file.with_name(file.name + ".quorate-import"),
+            rejects_path=self.rejects_path or file.with_name(file.name + ".rejects.jsonl"),
+        )
+
 
 class RedisTls(NamedTuple):
     """The certificate and key files for connecting to a Redis with TLS."""

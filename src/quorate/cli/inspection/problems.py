@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from typing import Any
 
 from quorate.cli.output.regions import regions_behind
+from quorate.cli.output.tables import duration_text
 
 NAMES_SHOWN_MAX = 6
 BACKLOG_SHOWN_MIN = 1_000
 """The smallest backlog of tombstones that is reported. A small one is normal whenever replicas differ."""
+BACKUP_OVERDUE_S = 26 * 3_600
+"""A daily backup is overdue at this age. The alert in deploy/alerts.yaml has the same limit."""
 Document = dict[str, Any]
 
 
@@ -44,8 +48,16 @@ def problems_of(document: Document) -> list[str]:
     supported = min(report.get("feature_level_max", 0) for report in reports.values())
     if supported > document.get("feature_level", supported):
         lines.append(f"All nodes support feature level {supported}. To finish the upgrade, run `quorate level raise`.")
+    if (age_s := backup_age_s(document) or 0) > BACKUP_OVERDUE_S:
+        lines.append(f"The last good backup is {duration_text(age_s)} old. Check the job that runs `quorate backup`.")
     lines += [f"{seen_by} sees {names_text(names)} as {state}: {reason}" for (state, reason), names in seen.items()]
     return lines + others + regions_behind(document) + _backlog(reports) + _awaited(document)
+
+
+def backup_age_s(document: Document) -> float | None:
+    """Return the time since the last good backup began, or None if no node knows of one."""
+    began_s = max(member["report"].get("last_backup_s", 0) for member in document["members"])
+    return max(0.0, time.time() - began_s) if began_s else None
 
 
 def state_lines(states: dict[tuple[str, str], list[str]]) -> list[str]:

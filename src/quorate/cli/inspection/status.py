@@ -10,13 +10,13 @@ from quorate.base.keyspace import canonical_name
 from quorate.cli.common.options import bucket_bytes, key_bytes, node_options
 from quorate.cli.connections.link import Link
 from quorate.cli.exit_codes import ERROR, OK
-from quorate.cli.inspection.problems import is_refused, names_text, problems_of, warning_text
+from quorate.cli.inspection.problems import backup_age_s, is_refused, names_text, problems_of, warning_text
 from quorate.cli.inspection.staleness import staleness_text
 from quorate.cli.inspection.status_rows import COLUMNS, hosts_of, is_healthy, status_row
 from quorate.cli.membership.descriptions import plan_text
 from quorate.cli.output.json_values import iso_time
 from quorate.cli.output.regions import cell, column, print_regions
-from quorate.cli.output.tables import show_document, show_line, show_table, table_of
+from quorate.cli.output.tables import duration_text, show_document, show_line, show_table, table_of
 from quorate.compat.levels import FIRST_LEVEL
 
 if TYPE_CHECKING:
@@ -95,6 +95,8 @@ def _print_status(document: dict[str, Any], each: bool) -> None:
     level = document.get("feature_level", FIRST_LEVEL)
     show_line(f"cluster {document['cluster_id']}, ring version {document['ring_version']}, feature level {level}")
     show_line(f"{document['partitions']} partitions, as {seen_by} sees it{_versions_in_use(document)}")
+    if (age_s := backup_age_s(document)) is not None:
+        show_line(f"last good backup: {duration_text(age_s)} ago")
     if transfers["plan"] is not None:
         show_line(f"{plan_text(transfers)}; `quorate transfers` shows its progress")
     warnings = document.get("warnings", [])

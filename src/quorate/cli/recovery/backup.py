@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,7 +19,7 @@ import click
 from quorate.base.errors import CallerError, Forbidden, NewerFormat, QuorateError
 from quorate.base.plain_text import printable
 from quorate.cli.common.options import json_option, node_options
-from quorate.cli.common.paths import LocalPath
+from quorate.cli.common.s3 import PathOrS3, temporary_folder, transfer_bar
 from quorate.cli.connections.cluster_link import pause
 from quorate.cli.connections.link import Link
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE, NotFound
@@ -27,12 +28,14 @@ from quorate.cli.recovery.transaction_pause import transactions_paused
 from quorate.node.membership.plans.region_changes import buckets_elsewhere
 from quorate.node.restore.backups import ID_FORMAT, KEEP_MAX
 from quorate.node.restore.coverage import straddles_conversion, uncovered_partitions
-from quorate.server.backups.parts import Backup, backup_ids, chosen_backup, decode_metadata, read_backup, verify
+from quorate.server.backups.in_s3 import S3Archive
+from quorate.server.backups.object_store import ObjectStore
+from quorate.server.backups.parts import Archive, Backup, Folder, chosen_backup, decode_metadata, verify
 
 NODES_AT_ONCE: Final = 1_024
 """All nodes are asked concurrently, up to this many, so that their copies are from nearly the same time."""
 
-folder_argument = click.argument("folder", metavar="DEST", type=LocalPath())
+folder_argument = click.argument("folder", metavar="DEST", type=PathOrS3())
 
 
 class _BackupGroup(click.Group):
@@ -49,7 +52,7 @@ class _BackupGroup(click.Group):
     cls=_BackupGroup,
     context_settings={"ignore_unknown_options": True},
     subcommand_metavar="DEST [--keep N] | COMMAND DEST",
-    epilog="\b\nExamples:\n  quorate backup /backups --keep 7\n  quorate backup list /backups --json\n"
+    epilog="\b\nExamples:\n  quorate backup /backups --keep 7\n  quorate backup list s3://acme/quorate --json\n"
     "  quorate backup verify /backups",
 )
 def backup_command() -> None:
@@ -57,6 +60,9 @@ def backup_command() -> None:
 
     Every node writes its part to the folder DEST: on its own disk, or in one place that all nodes reach. Unchanged
     files are shared with earlier backups in DEST.
+
+    DEST can also be s3://BUCKET/PREFIX. The nodes then need AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION in
+    their environment, and AWS_ENDPOINT_URL for another service than AWS. `list` and `verify` need them in their own.
     """
 
 
@@ -73,7 +79,13 @@ def backup_command() -> None:
 @click.option("--region", help="Copy only the nodes in this region. Leaves out buckets that the region does not store.")
 @node_options
 def create_command(
-    folder: Path, keep: int | None, full: bool, region: str | None, node: str, password: str | None, as_json: bool
+    folder: Path | ObjectStore,
+    keep: int | None,
+    full: bool,
+    region: str | None,
+    node: str,
+    password: str | None,
+    as_json: bool,
 ) -> int:
     """Write a backup to DEST. This is what `quorate backup DEST` does.
 
@@ -84,7 +96,7 @@ def create_command(
       1  the backup may lack acknowledged writes; --keep removes nothing
     """
     began, backup_id = time.monotonic(), time.strftime(ID_FORMAT, time.gmtime())
-    path = str(folder.absolute())
+    path = str(folder.absolute() if isinstance(folder, Path) else folder)
     with Link(node, password) as link:
         members = everyone = link.document("KV.RING")["members"]
     if region is not None:
@@ -101,6 +113,8 @@ def create_command(
         **_summary(parts, region),
         "seconds": round(time.monotonic() - began, 1),
     }
+    if document["covered"] and "not_in_region" not in document:
+        _record([member for member in everyone if member["name"] not in silent], password, backup_id)
     if keep is not None and document["covered"]:
         document["removed"] = _prune(members, password, path, keep, parts)
     show_document(document, as_json, _print)
@@ -186,6 +200,17 @@ def _summary(parts: dict[str, dict[str, Any]], region: str | None) -> dict[str, 
     }
 
 
+def _record(members: list[dict[str, Any]], password: str | None, backup_id: str) -> None:
+    """Have the members store the time of this good backup. Monitoring uses the latest time that any of them has."""
+
+    def send(member: dict[str, Any]) -> None:
+        with suppress(QuorateError), Link(member["client_address"], password) as link:  # It is down, or runs 0.10.
+            link.document("KV.BACKUP", "DONE", backup_id)
+
+    with ThreadPoolExecutor(NODES_AT_ONCE) as pool:
+        list(pool.map(send, members))
+
+
 def _prune(
     members: list[dict[str, Any]], password: str | None, path: str, keep: int, parts: dict[str, dict[str, Any]]
 ) -> list[str]:
@@ -240,22 +265,23 @@ def _print_coverage(complete: bool, uncovered: int, partitions: int) -> None:
 )
 @folder_argument
 @json_option
-def list_command(folder: Path, as_json: bool) -> None:
-    """List the backups in the folder DEST on this machine."""
-    if not folder.exists():
+def list_command(folder: Path | ObjectStore, as_json: bool) -> None:
+    """List the backups in DEST: a folder on this machine, or s3://BUCKET/PREFIX."""
+    if isinstance(folder, Path) and not folder.exists():
         raise NotFound(f"there is no folder {folder} on this machine. Nodes write their backups to their own disks")
-    documents = [_document(_listed(folder, backup_id)) for backup_id in backup_ids(folder)]
+    archive = Folder(folder) if isinstance(folder, Path) else S3Archive(folder)
+    documents = [_document(_listed(archive, backup_id)) for backup_id in archive.ids()]
     show_document(documents, as_json, _print_list)
 
 
-def _listed(folder: Path, backup_id: str) -> Backup:
+def _listed(archive: Archive, backup_id: str) -> Backup:
     """Read a backup for the list. One of a newer version is shown without parts, so that it does not hide the
     others."""
     try:
-        return read_backup(folder, backup_id)
+        return archive.read(backup_id)
     except NewerFormat as error:
         click.echo(str(error), err=True)
-        return Backup(backup_id, folder / backup_id, {}, {"all": str(error)})
+        return Backup(backup_id, Path(backup_id), {}, {"all": str(error)})
 
 
 @backup_command.command(
@@ -266,31 +292,41 @@ def _listed(folder: Path, backup_id: str) -> Backup:
 @folder_argument
 @click.argument("backup_id", metavar="[ID]", required=False)
 @json_option
-def verify_command(folder: Path, backup_id: str | None, as_json: bool) -> int:
+def verify_command(folder: Path | ObjectStore, backup_id: str | None, as_json: bool) -> int:
     """Read the backup ID in DEST, or the latest, as a restore would: all files and all records.
 
     Exits with 0 if all parts are there and intact, 5 if the readable copies have every acknowledged write, else 1.
+    A backup in S3 is first downloaded to the temporary folder (TMPDIR).
     """
-    backup = chosen_backup(folder, backup_id)
-    verify_with_progress(backup)
-    document = {**_document(backup), "records": backup.records, "too_large": list(map(printable, backup.too_large))}
+    with verified_backup(folder, backup_id) as backup:
+        document = {**_document(backup), "records": backup.records, "too_large": list(map(printable, backup.too_large))}
     show_document(document, as_json, _print_verified)
     return ERROR if backup.too_large else _exit_code(document["complete"], document["covered"])
 
 
-def verify_with_progress(backup: Backup) -> None:
+@contextmanager
+def verified_backup(place: Path | ObjectStore, backup_id: str | None) -> Iterator[Backup]:
+    """Yield the backup `backup_id`, or the latest, after verifying it. One in S3 is downloaded for that long."""
+    if isinstance(place, Path):
+        backup = chosen_backup(place, backup_id)
+        _verify(backup)
+        yield backup
+        return
+    archive = S3Archive(place)
+    backup = chosen_backup(archive, backup_id)
+    with temporary_folder() as folder:
+        with transfer_bar(backup.size_bytes, "downloaded") as on_bytes:
+            archive.download(backup, folder, on_bytes)
+        _verify(backup)
+        backup.problems = {node: text.replace(f"{folder}/", "") for node, text in backup.problems.items()}
+        yield backup
+
+
+def _verify(backup: Backup) -> None:
     """Verify the checksums of the backup's files, and then read all its records, with a progress bar."""
     from quorate.server.backups.verification import read_records  # noqa: PLC0415 - loads RocksDB
 
-    done = 0
-    total = sum(part.size_bytes for part in backup.parts.values())
-    with progress_bar(max(1, total), time_left=True) as show_bar:
-
-        def on_bytes(count: int) -> None:
-            nonlocal done
-            done += count
-            show_bar(done, "verifying")
-
+    with transfer_bar(backup.size_bytes, "verified") as on_bytes:
         verify(backup, on_bytes)
     partitions = backup.newest.cluster().ring.partitions if backup.readable else 1
     with progress_bar(partitions, time_left=True) as show_bar:
@@ -308,7 +344,7 @@ def _document(backup: Backup) -> dict[str, Any]:
         "covered": not uncovered,
         "partitions": partitions,
         "uncovered_partitions": uncovered,
-        "size_bytes": sum(part.size_bytes for part in backup.parts.values()),
+        "size_bytes": backup.size_bytes,
     }
 
 

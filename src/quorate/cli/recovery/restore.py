@@ -31,8 +31,8 @@ from quorate.base.limits import (
 )
 from quorate.base.plain_text import printable
 from quorate.cli.common.options import bucket_bytes, node_options
-from quorate.cli.common.paths import LocalPath
 from quorate.cli.common.retry import Patience
+from quorate.cli.common.s3 import PathOrS3
 from quorate.cli.connections.bulk_client import ClusterAccess
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Link
@@ -40,7 +40,7 @@ from quorate.cli.connections.staging import replacing
 from quorate.cli.exit_codes import NotFound
 from quorate.cli.import_export.table_streams import renew_streams
 from quorate.cli.output.tables import progress_bar, show_document, show_line
-from quorate.cli.recovery.backup import verify_with_progress
+from quorate.cli.recovery.backup import verified_backup
 from quorate.cli.recovery.merged_buckets import (
     NAMES_SHOWN_MAX,
     LeftOut,
@@ -63,7 +63,8 @@ from quorate.data.tables.table import DESCRIPTION_KEY
 from quorate.dynamo.ring.buckets import BucketSettings
 from quorate.node.pages.layout import roots_in
 from quorate.node.restore.merged_backups import Source
-from quorate.server.backups.parts import Backup, chosen_backup
+from quorate.server.backups.object_store import ObjectStore
+from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BackupReader
 from quorate.server.backups.verification import BUCKETS_LISTED_MAX
 
@@ -90,7 +91,7 @@ class _Job(NamedTuple):
     epilog="\b\nExamples:\n  quorate restore /backups\n"
     "  quorate restore /backups --id 20261223T161500Z --bucket carts --as carts-before",
 )
-@click.argument("folder", metavar="SRC", type=LocalPath(exists=True, file_okay=False))
+@click.argument("folder", metavar="SRC", type=PathOrS3(exists=True, file_okay=False))
 @click.option("--id", "backup_id", metavar="ID", help="The backup to load.  [default: the latest in SRC]")
 @click.option("--bucket", metavar="BUCKET", help="Load only this bucket.")
 @click.option("--as", "new_name", metavar="NAME", help="Load it as bucket NAME.")
@@ -111,7 +112,7 @@ class _Job(NamedTuple):
 )
 @node_options
 def restore_command(
-    folder: Path,
+    folder: Path | ObjectStore,
     backup_id: str | None,
     bucket: str | None,
     new_name: str | None,
@@ -122,8 +123,9 @@ def restore_command(
 ) -> None:
     """Load a backup from SRC into a running cluster of any size, with its bucket properties and users.
 
-    SRC is a folder that `quorate backup` has written to. If each node has written to its own disk, copy these folders
-    into one first. Until the restore ends, the nodes refuse writes to the buckets that it loads.
+    SRC is a folder or s3://BUCKET/PREFIX that `quorate backup` has written to. If each node has written to its own
+    disk, copy these folders into one first. A backup in S3 is first downloaded to the temporary folder (TMPDIR). Until
+    the restore ends, the nodes refuse writes to the buckets that it loads.
 
     With --merge, clients can write to always-writable buckets, and later writes and deletes win: deleted keys stay
     deleted, so a backup older than `grace` is refused. To see old values, load them under another name with --as. The
@@ -134,7 +136,7 @@ def restore_command(
     has keys, or with only some of the buckets that shared transactions.
     """
     source, target = _buckets(bucket, new_name, merge and replace)
-    backup = chosen_backup(folder, backup_id)
+    backup = click.get_current_context().with_resource(verified_backup(folder, backup_id))
     _check(backup, incomplete)
     if source and source not in backup.buckets and len(backup.buckets) < BUCKETS_LISTED_MAX:
         # Fail early, before the target gets the properties of a bucket that does not exist.
@@ -298,9 +300,8 @@ def _how_to_continue(job: _Job) -> str:
 
 
 def _check(backup: Backup, incomplete: bool) -> None:
-    """Verify the backup. Raises `CallerError` if it is unusable, or may lack acknowledged writes and not
+    """Raise `CallerError` if the backup is unusable, or may lack acknowledged writes and not
     `incomplete`."""
-    verify_with_progress(backup)
     for name in dict.fromkeys([*backup.missing, *backup.problems]):
         how = "using what is readable in" if name in backup.readable else "without"
         click.echo(f"{how} the part of {name}: {backup.problems.get(name, 'it is missing')}", err=True)
@@ -309,8 +310,8 @@ def _check(backup: Backup, incomplete: bool) -> None:
     uncovered, partitions = backup.uncovered()
     if uncovered and not incomplete:
         raise CallerError(
-            f"acknowledged writes may be missing in {uncovered} of {partitions} partitions. Copy the missing parts to "
-            f"{backup.path}, choose another backup, or load what is there with --incomplete"
+            f"acknowledged writes may be missing in {uncovered} of {partitions} partitions. Add the missing parts to "
+            f"backup {backup.id}, choose another backup, or load what is there with --incomplete"
         )
 
 

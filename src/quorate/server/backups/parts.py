@@ -15,7 +15,7 @@ import contextlib
 import datetime
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 from urllib.parse import quote
 
 import msgspec
@@ -43,11 +43,15 @@ PIECE_BYTES: Final = MIB
 _decode_metadata: Final = msgspec.msgpack.Decoder(ClusterMetadata).decode
 
 
-class StoredFile(msgspec.Struct, frozen=True):
+class StoredFile(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One file of a node's store in a backup."""
+
     name: str
     size_bytes: int
     checksum: str
     """The xxh3-128 hash of the file's content, in hexadecimal digits."""
+    uploaded_in: str = ""
+    """In object storage, the id of the backup that uploaded the file. Later backups refer to the same object."""
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -120,6 +124,10 @@ class Backup(msgspec.Struct):
     """The transaction traces of each `conflicts=none` bucket that has any."""
     untraced: set[bytes] = set()
     """The buckets that may have had transactions before traces existed. A restore gives all their keys a trace."""
+
+    @property
+    def size_bytes(self) -> int:
+        return sum(part.size_bytes for part in self.parts.values())
 
     @property
     def readable(self) -> dict[str, Part]:
@@ -264,17 +272,43 @@ def read_backup(folder: Path, backup_id: str) -> Backup:
     return backup
 
 
-def chosen_backup(folder: Path, backup_id: str | None) -> Backup:
-    """The backup with this id, or the latest of which there is any part. Raises `CallerError` if there is none."""
-    ids = backup_ids(folder)
+class Archive(Protocol):
+    """A place with backups: a folder, or a prefix in object storage. `str` gives its path or URL."""
+
+    def ids(self) -> list[str]:
+        """Return the ids of all backups, the oldest first."""
+
+    def read(self, backup_id: str) -> Backup:
+        """Read the descriptions of a backup's parts, but not their data. Raises `NewerFormat` for a newer part."""
+
+
+class Folder:
+    """The backups in a folder. Implements `Archive`."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+
+    def __str__(self) -> str:
+        return str(self.path)
+
+    def ids(self) -> list[str]:
+        return backup_ids(self.path)
+
+    def read(self, backup_id: str) -> Backup:
+        return read_backup(self.path, backup_id)
+
+
+def chosen_backup(place: Path | Archive, backup_id: str | None) -> Backup:
+    """Return the backup with this id, or else the latest that has any part. Raises `CallerError` if there is none."""
+    archive = Folder(place) if isinstance(place, Path) else place
+    ids = archive.ids()
     if not ids:
-        raise CallerError(f"there is no backup in {folder}")
+        raise CallerError(f"there is no backup in {archive}")
     if backup_id is not None and backup_id not in ids:
-        raise CallerError(f"there is no backup {backup_id} in {folder}; the latest is {ids[-1]}")
+        raise CallerError(f"there is no backup {backup_id} in {archive}; the latest is {ids[-1]}")
     if backup_id is not None:
-        return read_backup(folder, backup_id)
-    backups = (read_backup(folder, one) for one in reversed(ids))
-    return next((backup for backup in backups if backup.parts), read_backup(folder, ids[-1]))
+        return archive.read(backup_id)
+    return next((backup for backup in map(archive.read, reversed(ids)) if backup.parts), None) or archive.read(ids[-1])
 
 
 def verify(backup: Backup, on_bytes: Callable[[int], None] = lambda count: None) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import calendar
 import datetime
 import logging
 import shutil
@@ -15,21 +16,32 @@ import msgspec
 
 from quorate import __version__
 from quorate.adapters.runtime.system import LoopScheduler
-from quorate.base.errors import QuorateError
+from quorate.base.errors import CallerError, QuorateError, StartupError
 from quorate.base.failure import Failure
 from quorate.node.membership.regions import region_of
 from quorate.node.node import Node
 from quorate.node.reports.activity import LastBackup
+from quorate.node.restore.backups import ID_FORMAT
 from quorate.node.store import Admin
+from quorate.server.backups.in_s3 import S3Archive, S3PartWriter
+from quorate.server.backups.object_store import SCHEME, ObjectStore
 from quorate.server.backups.parts import Part, StoredFile, is_id
-from quorate.server.backups.writer import BackupFailed, PartWriter, Progress, prune
-from quorate.server.directory.data_directory import Identity
-from quorate.server.directory.json_files import reason
+from quorate.server.backups.writer import BackupFailed, PartWriter, Progress, Writer, prune
+from quorate.server.directory.data_directory import DataDirectory, Identity
+from quorate.server.directory.json_files import read_as, reason, write_document
 
 PROGRESS_MS: Final = 200.0
 STOP_TIMEOUT_S: Final = 10.0
+LAST_BACKUP_NAME: Final = "last_backup.json"
 
 log = logging.getLogger("quorate.backup")
+
+
+class _GoodBackup(msgspec.Struct):
+    """The content of `LAST_BACKUP_NAME`: the latest backup that had every acknowledged write."""
+
+    cluster_id: str
+    began_s: int
 
 
 class _Written:
@@ -56,27 +68,33 @@ class _Written:
 
 
 class BackupService:
-    """Implements `Backups` for the store that `copy_store` copies.
-
-    The temporary copy is made at `copy`, which must be on the same file system as the store.
-    """
+    """Implements `Backups` for the store that `copy_store` copies."""
 
     def __init__(
         self,
         identity: Identity,
         node: Node,
         copy_store: Callable[[Path, Callable[[], None]], None],
-        copy: Path,
+        directory: DataDirectory,
         scheduler: LoopScheduler,
     ) -> None:
         self._identity = identity
         self._node = node
         self._copy_store = copy_store
-        self._copy = copy
+        self._copy = copy = directory.store_path / "backup"
+        self._last_path = directory.path / LAST_BACKUP_NAME
+        self._pruning = False
         self._scheduler = scheduler
         self._written: _Written | None = None
         # Remove a copy that a crash has left behind, because it keeps deleted files on the disk.
         shutil.rmtree(copy, ignore_errors=True)
+        try:
+            last = read_as(self._last_path, _GoodBackup, "the time of the last backup", "the next backup replaces it")
+        except StartupError as error:
+            log.warning("%s", error)
+        else:
+            if last is not None and last.cluster_id == identity.cluster_id:  # A detached copy has no backup yet.
+                node.inspection.last_backup_s = last.began_s
 
     def start(
         self, folder: str, backup_id: str, full: bool, regional: bool, reply: Callable[[Admin | Failure], None]
@@ -85,18 +103,25 @@ class BackupService:
             assert self._written is not None
             reply(Failure("caller", f"this node is still writing backup {self._written.backup_id}"))
             return
-        if not (Path(folder).is_absolute() and is_id(backup_id)):
-            reply(Failure("caller", f"a backup needs an absolute path and a time as its id; got {folder}, {backup_id}"))
+        if self._pruning:
+            reply(Failure("caller", "this node is still removing old backups"))
+            return
+        if not ((Path(folder).is_absolute() or folder.startswith(SCHEME)) and is_id(backup_id)):
+            reply(Failure("caller", "a backup needs an absolute path or an S3 URL, and a time as its id"))
             return
         if self._node.storage.stamps.missed:
             # This node may still have keys that were deleted after its snapshot, and a restore would revive them.
             reply(Failure("unavailable", "this node is still comparing its data, which is from a snapshot; try later"))
             return
+        try:
+            store = ObjectStore(folder) if folder.startswith(SCHEME) else None
+        except CallerError as error:
+            reply(Failure("caller", str(error)))
+            return
         written = self._written = _Written(backup_id, self._node)
         identity, describe = self._identity, self._describer(written, regional)
-        writer = PartWriter(
-            Path(folder), backup_id, identity.cluster_id, identity.name, full, describe, written.progress
-        )
+        how = (backup_id, identity.cluster_id, identity.name, full, describe, written.progress)
+        writer = PartWriter(Path(folder), *how) if store is None else S3PartWriter(store, *how)
         written.thread = threading.Thread(
             target=self._write, args=(written, writer), name="quorate-backup", daemon=True
         )
@@ -128,21 +153,54 @@ class BackupService:
         return None if self._written is None else msgspec.convert(self._document(), LastBackup)
 
     def prune(self, folder: str, keep: int, reply: Callable[[Admin | Failure], None]) -> None:
-        if self._running():
-            reply(Failure("caller", "this node is still writing a backup"))
+        if self._running() or self._pruning:
+            reply(Failure("caller", "this node is still writing or removing a backup"))
             return
+        identity, members = self._identity, [member.name for member in self._node.ring().members]
 
-        def remove() -> None:
+        def remove() -> dict[str, Any]:
+            try:
+                if not folder.startswith(SCHEME):
+                    return {"removed": prune(Path(folder), identity.name, keep)}
+                archive = S3Archive(ObjectStore(folder))
+                archive.require_cluster(identity.cluster_id)
+                return {"removed": archive.prune(identity.name, keep, members)}
+            finally:
+                self._pruning = False
+
+        self._pruning = True
+        self._in_thread(remove, f"cannot remove old backups from {folder}", reply)
+
+    def record(self, backup_id: str, reply: Callable[[Admin | Failure], None]) -> None:
+        if not is_id(backup_id):
+            reply(Failure("caller", "a backup's id is the time when it was begun, such as 20261223T161500Z"))
+            return
+        # A time in the future, from a wrong clock, would silence the alert for overdue backups.
+        began_s = min(calendar.timegm(time.strptime(backup_id, ID_FORMAT)), int(time.time()))
+
+        def store() -> dict[str, Any]:
+            write_document(self._last_path, _GoodBackup(self._identity.cluster_id, began_s))
+            self._node.inspection.last_backup_s = began_s
+            return {"last_backup_s": began_s}
+
+        self._in_thread(store, f"cannot write {self._last_path}", reply)
+
+    def _in_thread(
+        self, work: Callable[[], dict[str, Any]], failure: str, reply: Callable[[Admin | Failure], None]
+    ) -> None:
+        """Reply with the result of `work`, which blocks. `failure` begins the message for an `OSError`."""
+
+        def run() -> None:
             result: Admin | Failure
             try:
-                result = Admin({"removed": prune(Path(folder), self._identity.name, keep)})
+                result = Admin(work())
             except OSError as error:
-                result = Failure("unavailable", f"cannot remove old backups from {folder}: {reason(error)}")
+                result = Failure("unavailable", f"{failure}: {reason(error)}")
             except QuorateError as error:
                 result = Failure("caller", str(error))
             self._scheduler.deliver(lambda: reply(result))
 
-        threading.Thread(target=remove, name="quorate-backup-prune", daemon=True).start()
+        threading.Thread(target=run, name="quorate-backup-files", daemon=True).start()
 
     def stop(self) -> None:
         """Cancel the part that is being written, and wait for its thread. The store may be closed afterwards."""
@@ -153,7 +211,7 @@ class BackupService:
     def _running(self) -> bool:
         return self._written is not None and not self._written.ended
 
-    def _write(self, written: _Written, writer: PartWriter) -> None:
+    def _write(self, written: _Written, writer: Writer[Any]) -> None:
         """Write the part, and record the outcome in `written`. Runs in the backup thread."""
 
         def on_copied() -> None:

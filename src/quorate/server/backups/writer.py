@@ -1,8 +1,8 @@
 """Writes a node's part of a backup: a copy of its store that shares unchanged files with the previous backup.
 
-RocksDB never changes a table file, so successive backups have most files in common. A file is shared through a hard
-link if the node's latest part has one with the same name, size and checksum. The name alone is not enough, because a
-recreated or rolled-back store reuses names.
+RocksDB never changes a table file, so successive backups have most files in common. A file is shared if the node's
+latest part has one with the same name, size and checksum. The name alone is not enough, because a recreated or
+rolled-back store reuses names.
 
 The work runs in a low-priority thread at a limited rate, and stops before the disk is too full for the node.
 """
@@ -14,10 +14,12 @@ import os
 import shutil
 import threading
 import time
-from collections.abc import Callable
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import Final
+from typing import Final, Generic, TypeVar
 
+from msgspec.structs import replace
 from xxhash import xxh3_128
 
 from quorate._platform import drop_from_page_cache, lower_thread_priority, sync_file
@@ -30,16 +32,18 @@ from quorate.server.backups.parts import (
     PART_NAME,
     PIECE_BYTES,
     STORE_NAME,
+    Archive,
+    Folder,
     Part,
     StoredFile,
     backup_ids,
     folder_of,
     pieces,
-    read_backup,
     read_part,
 )
 from quorate.server.directory.json_files import reason, write_document
 
+Target = TypeVar("Target")
 _REMOVED: Final = ".removed"
 
 
@@ -58,12 +62,12 @@ class Progress:
         self.cancelled = threading.Event()
 
 
-class PartWriter:
-    """Writes the part of one node into `folder`. `describe(files)` builds the `part.json` that completes it."""
+class Writer(ABC, Generic[Target]):
+    """Writes the part of one node to `target`. `describe(files)` builds the list that completes the part."""
 
     def __init__(
         self,
-        folder: Path,
+        target: Target,
         backup_id: str,
         cluster_id: str,
         node: str,
@@ -71,8 +75,8 @@ class PartWriter:
         describe: Callable[[list[StoredFile]], Part],
         progress: Progress,
     ) -> None:
-        self._folder = folder
-        self._part = folder / backup_id / folder_of(node)
+        self._target = target
+        self._id = backup_id
         self._cluster_id = cluster_id
         self._node = node
         self._full = full
@@ -82,46 +86,117 @@ class PartWriter:
         """The monotonic time at which the rate limit allows the next piece."""
 
     def write(self, copy_store: Callable[[Path], None], copy: Path) -> None:
-        """Have `copy_store` copy the store to `copy`, and move that copy into the backup folder. Blocks.
-
-        Raises `BackupFailed`, after removing the unfinished part.
-        """
+        """Have `copy_store` copy the store to `copy`, and write that copy to the target. Raises `QuorateError`."""
         lower_thread_priority(NICENESS)
         try:
-            self._check_folder()
-            self._mark_folder()
-            self._remove_unfinished()
             shutil.rmtree(copy, ignore_errors=True)
-            copy_store(copy)
-            (self._part / STORE_NAME).mkdir(parents=True)
+            copy_store(copy)  # This comes first, because transactions wait for it, and the target may be slow.
+            earlier = self._prepare()
             try:
-                self._take_in(copy)
+                sources = sorted(copy.iterdir())
+                self._progress.total_bytes = sum(source.stat().st_size for source in sources)
+                files = [self._add(source, None if self._full else earlier.get(source.name)) for source in sources]
+                self._complete(self._describe(files))
             except BaseException:
-                shutil.rmtree(self._part, ignore_errors=True)
-                with contextlib.suppress(OSError):  # The backup's folder stays if it has parts of other nodes.
-                    self._part.parent.rmdir()
+                self._discard()
                 raise
         except OSError as error:
-            raise BackupFailed(f"cannot write to {self._folder}: {reason(error)}") from error
+            raise BackupFailed(f"cannot write to {self._target}: {reason(error)}") from error
         finally:
             shutil.rmtree(copy, ignore_errors=True)
 
-    def _check_folder(self) -> None:
-        """Refuse a folder that has another cluster's backups, or a later backup.
+    @abstractmethod
+    def _prepare(self) -> dict[str, StoredFile]:
+        """Check the target, and remove this node's unfinished parts. Return the files of its latest part, by name."""
 
-        Otherwise `prune` could remove the wrong backups, such as the last ones of a lost cluster.
+    @abstractmethod
+    def _share(self, file: StoredFile) -> bool:
+        """Add an unchanged file of the latest part to this one. Return False if it must be copied after all."""
+
+    @abstractmethod
+    def _store(self, file: StoredFile, content: Iterable[bytes]) -> StoredFile:
+        """Store a new file, and return its entry in the list. The caller adds the checksum."""
+
+    @abstractmethod
+    def _complete(self, part: Part) -> None:
+        """Store the list of files durably, after which the part exists."""
+
+    @abstractmethod
+    def _discard(self) -> None:
+        """Clean up after a failure."""
+
+    def _check_order(self, archive: Archive) -> None:
+        """Refuse a target that has another cluster's backups, or a later backup.
+
+        Otherwise pruning could remove the wrong backups, such as the last ones of a lost cluster.
         """
-        if (self._part / PART_NAME).exists():
-            raise BackupFailed(f"{self._part} exists already. Start another backup")
-        for backup_id in reversed(backup_ids(self._folder)):
-            if backup_id > self._part.parent.name:
-                raise BackupFailed(f"{self._folder} has a later backup, {backup_id}. Check the clocks of your machines")
-            for part in read_backup(self._folder, backup_id).parts.values():
+        for backup_id in reversed(archive.ids()):
+            if backup_id > self._id:
+                raise BackupFailed(f"{archive} has a later backup, {backup_id}. Check the clocks of your machines")
+            for part in archive.read(backup_id).parts.values():
                 if part.cluster_id != self._cluster_id:
                     raise BackupFailed(
-                        f"{self._folder} has backups of another cluster, {part.cluster_id}. Choose another folder"
+                        f"{archive} has backups of another cluster, {part.cluster_id}. Choose another folder"
                     )
                 return
+
+    def _add(self, source: Path, known: StoredFile | None) -> StoredFile:
+        """Add the file `source` to the part. `known` is the file of the same name in the latest part."""
+        size, digest = source.stat().st_size, xxh3_128()
+        if known is not None and known.size_bytes == size:
+            for piece in self._paced(source):
+                digest.update(piece)
+            if digest.hexdigest() == known.checksum and self._share(known):
+                self._progress.done_bytes += size
+                return known
+            digest.reset()
+
+        def content() -> Iterator[bytes]:
+            for piece in self._paced(source):
+                digest.update(piece)
+                yield piece
+                self._progress.done_bytes += len(piece)
+                self._progress.copied_bytes += len(piece)
+
+        file = self._store(StoredFile(source.name, size, ""), content())
+        return replace(file, checksum=digest.hexdigest())
+
+    def _paced(self, source: Path) -> Iterator[bytes]:
+        """Yield the content of `source` at a limited rate. Raises `BackupFailed` if the node is stopping."""
+        for piece in pieces(source):
+            now_s = time.monotonic()
+            self._due_s = max(self._due_s, now_s - PIECE_BYTES / BACKUP_BYTES_PER_S_MAX)
+            self._due_s += len(piece) / BACKUP_BYTES_PER_S_MAX
+            if self._progress.cancelled.wait(max(0.0, self._due_s - now_s)):
+                raise BackupFailed("the node was stopped")
+            yield piece
+
+
+class PartWriter(Writer[Path]):
+    """Writes a node's part to a folder, where backups share files through hard links."""
+
+    _earlier_part: Path
+
+    @property
+    def _part(self) -> Path:
+        return self._target / self._id / folder_of(self._node)
+
+    def _prepare(self) -> dict[str, StoredFile]:
+        if (self._part / PART_NAME).exists():
+            raise BackupFailed(f"{self._part} exists already. Start another backup")
+        self._check_order(Folder(self._target))
+        self._mark_folder()
+        own = [self._target / backup_id / folder_of(self._node) for backup_id in backup_ids(self._target)]
+        for directory in own:
+            if directory.exists() and not (directory / PART_NAME).exists():
+                shutil.rmtree(directory)
+        (self._part / STORE_NAME).mkdir(parents=True)
+        for directory in reversed(own):
+            with contextlib.suppress(StartupError):  # If this part's list is damaged, try the part before it.
+                if (part := read_part(directory)) is not None:
+                    self._earlier_part = directory
+                    return {file.name: file for file in part.files}
+        return {}
 
     def _mark_folder(self) -> None:
         """Mark the folder as belonging to this cluster, or fail if another cluster has done so first.
@@ -129,104 +204,60 @@ class PartWriter:
         The mark is a renamed directory, which cannot replace an existing one. So only one of two clusters can win a
         race.
         """
-        claim = self._folder / CLUSTER_NAME
-        own = self._folder / f".{self._cluster_id}.{folder_of(self._node)}"
-        if not claim.exists():
+        mark = self._target / CLUSTER_NAME
+        own = self._target / f".{self._cluster_id}.{folder_of(self._node)}"
+        if not mark.exists():
             (own / self._cluster_id).mkdir(parents=True, exist_ok=True)
             with contextlib.suppress(OSError):  # Another node has marked the folder first.
-                own.rename(claim)
+                own.rename(mark)
             shutil.rmtree(own, ignore_errors=True)
-        if not (claim / self._cluster_id).exists():
-            owners = ", ".join(entry.name for entry in claim.iterdir())
-            raise BackupFailed(f"{self._folder} is for backups of another cluster, {owners}. Choose another folder")
+        if not (mark / self._cluster_id).exists():
+            owners = ", ".join(entry.name for entry in mark.iterdir())
+            raise BackupFailed(f"{self._target} is for backups of another cluster, {owners}. Choose another folder")
 
-    def _remove_unfinished(self) -> None:
-        """Remove this node's unfinished parts, which interrupted backups have left behind."""
-        for backup_id in backup_ids(self._folder):
-            part = self._folder / backup_id / folder_of(self._node)
-            if part.exists() and not (part / PART_NAME).exists():
-                shutil.rmtree(part)
+    def _share(self, file: StoredFile) -> bool:
+        earlier = self._earlier_part / STORE_NAME / file.name
+        try:
+            if earlier.stat().st_size != file.size_bytes:
+                return False
+            os.link(earlier, self._part / STORE_NAME / file.name)
+        except OSError:  # The file is missing, or the file system has no hard links.
+            return False
+        return True
 
-    def _take_in(self, copy: Path) -> None:
-        earlier = {} if self._full else self._earlier_files()
-        names = sorted(file.name for file in copy.iterdir())
-        self._progress.total_bytes = sum((copy / name).stat().st_size for name in names)
-        files = [self._take_in_file(copy / name, earlier) for name in names]
-        sync_directory(self._part / STORE_NAME)
-        part = self._describe(files)
-        write_document(self._part / PART_NAME, part, part.feature_level)
-        sync_directory(self._part.parent)
-        sync_directory(self._folder)
-
-    def _earlier_files(self) -> dict[str, tuple[StoredFile, Path]]:
-        """Return the files of this node's latest complete part with their paths, by name."""
-        for backup_id in reversed(backup_ids(self._folder)):
-            directory = self._folder / backup_id / folder_of(self._node)
-            # If this part's list of files is damaged, try the backup before it.
-            with contextlib.suppress(StartupError):
-                part = read_part(directory)
-                if part is not None:
-                    return {file.name: (file, directory / STORE_NAME / file.name) for file in part.files}
-        return {}
-
-    def _take_in_file(self, source: Path, earlier: dict[str, tuple[StoredFile, Path]]) -> StoredFile:
-        target = self._part / STORE_NAME / source.name
-        size = source.stat().st_size
-        known, path = earlier.get(source.name, (None, target))
-        if known is not None and known.size_bytes == size:
-            digest = xxh3_128()
-            for piece in pieces(source):
-                self._pace(len(piece))
-                digest.update(piece)
-            if digest.hexdigest() == known.checksum and _linked(path, target, size):
-                self._progress.done_bytes += size
-                return known
-        self._check_room(size)
-        return self._copied(source, target)
-
-    def _copied(self, source: Path, target: Path) -> StoredFile:
-        digest = xxh3_128()
-        size = 0
-        with target.open("xb", buffering=0) as out:
-            for piece in pieces(source):
-                self._pace(len(piece))
-                digest.update(piece)
-                view = memoryview(piece)
-                while view:
-                    view = view[out.write(view) :]
-                size += len(piece)
-                self._progress.done_bytes += len(piece)
-                self._progress.copied_bytes += len(piece)
+    def _store(self, file: StoredFile, content: Iterable[bytes]) -> StoredFile:
+        self._check_room(file.size_bytes)
+        with (self._part / STORE_NAME / file.name).open("xb") as out:
+            out.writelines(content)
+            out.flush()
             sync_file(out.fileno())
             drop_from_page_cache(out.fileno())  # Leave the cache to the data that clients read.
-        return StoredFile(source.name, size, digest.hexdigest())
+        return file
+
+    def _complete(self, part: Part) -> None:
+        sync_directory(self._part / STORE_NAME)
+        write_document(self._part / PART_NAME, part, part.feature_level)
+        sync_directory(self._part.parent)
+        sync_directory(self._target)
+
+    def _discard(self) -> None:
+        shutil.rmtree(self._part, ignore_errors=True)
+        with contextlib.suppress(OSError):  # The backup's folder stays if it has parts of other nodes.
+            self._part.parent.rmdir()
 
     def _check_room(self, size: int) -> None:
         """Fail if a file of `size` bytes would nearly fill the disk, which may be the node's own."""
         usage = shutil.disk_usage(self._part)
         if usage.free - size < usage.total * BACKUP_FREE_FRACTION_MIN:
             raise BackupFailed(
-                f"{self._folder} has too little free space: less than {BACKUP_FREE_FRACTION_MIN:.0%} would be left."
+                f"{self._target} has too little free space: less than {BACKUP_FREE_FRACTION_MIN:.0%} would be left."
                 " Free some space, or remove old backups with --keep"
             )
 
-    def _pace(self, size: int) -> None:
-        """Wait until a piece of this size is due. Raises `BackupFailed` if the node is stopping."""
-        now_s = time.monotonic()
-        self._due_s = max(self._due_s, now_s - PIECE_BYTES / BACKUP_BYTES_PER_S_MAX) + size / BACKUP_BYTES_PER_S_MAX
-        if self._progress.cancelled.wait(max(0.0, self._due_s - now_s)):
-            raise BackupFailed("the node was stopped")
 
-
-def _linked(earlier: Path, target: Path, size: int) -> bool:
-    """Hard-link a file of an earlier backup. Return False if it is missing, or the file system has no hard links."""
-    try:
-        if earlier.stat().st_size != size:
-            return False
-        os.link(earlier, target)
-    except OSError:
-        return False
-    return True
+def backups_before(ids: list[str], own: list[str], keep: int) -> list[str]:
+    """Return those of `ids` that are older than the latest `keep` of `own`, the backups with a part of this node."""
+    return [backup_id for backup_id in ids if len(own) > keep and backup_id < own[-keep]]
 
 
 def prune(folder: Path, node: str, keep: int) -> list[str]:
@@ -235,7 +266,7 @@ def prune(folder: Path, node: str, keep: int) -> list[str]:
     Other nodes' parts are removed too. Otherwise those of a node that has left would stay for ever.
     """
     own = [backup_id for backup_id in backup_ids(folder) if (folder / backup_id / folder_of(node) / PART_NAME).exists()]
-    old = [backup_id for backup_id in backup_ids(folder) if len(own) > keep and backup_id < own[-keep]]
+    old = backups_before(backup_ids(folder), own, keep)
     for backup_id in old:
         # Renamed first: a backup that is half removed must not look like one that is damaged. Other nodes may remove
         # the same one.

@@ -33,16 +33,28 @@ def write_document(path: Path, document: Any, level: int = FIRST_LEVEL) -> None:
     """Replace the file at `path` by `document`, atomically and durably; raises `OSError` and leaves the old one.
 
     Only its owner can read it. Programs that do not support the feature level `level` refuse it."""
+    replace_file(path, encode_document(document, level))
+
+
+def encode_document(document: Any, level: int) -> bytes:
     content = {"format": level, **msgspec.to_builtins(document)}
-    body = json.dumps({**content, _CHECKSUM: _checksum(content)}, indent=1).encode() + b"\n"
-    replace_file(path, body)
+    return json.dumps({**content, _CHECKSUM: _checksum(content)}, indent=1).encode() + b"\n"
 
 
 def read_as(path: Path, kind: type[Kind], what: str, remedy: str) -> Kind | None:
     """Read the document at `path` with `read_document`, and convert it to the type `kind`."""
     document = read_document(path, what, remedy)
+    return None if document is None else _converted(document, path, kind, what, remedy)
+
+
+def decode_as(body: bytes, url: str, kind: type[Kind], what: str, remedy: str) -> Kind:
+    """Decode a document that was fetched from `url`, as `read_as` does for a file."""
+    return _converted(_decoded(body, url, what, remedy), url, kind, what, remedy)
+
+
+def _converted(document: dict[str, Any], path: Path | str, kind: type[Kind], what: str, remedy: str) -> Kind:
     try:
-        return None if document is None else msgspec.convert(document, kind)
+        return msgspec.convert(document, kind)
     except msgspec.ValidationError as error:
         raise DamagedDocument(f"{what} in {path} cannot be read ({error}); {remedy}") from None
 
@@ -59,6 +71,10 @@ def read_document(path: Path, what: str, remedy: str) -> dict[str, Any] | None:
         return None
     except OSError as error:
         raise StartupError(f"cannot read {what} in {path}: {reason(error)}; {remedy}") from None
+    return _decoded(body, path, what, remedy)
+
+
+def _decoded(body: bytes, path: Path | str, what: str, remedy: str) -> dict[str, Any]:
     try:
         document = json.loads(body)
         if not isinstance(document, dict):

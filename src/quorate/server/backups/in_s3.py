@@ -1,0 +1,166 @@
+"""Backups in object storage.
+
+    PREFIX / parts / 20261223T161500Z / n1.json         the list of a part's files, written last
+             files / n1 / 20261223T161500Z / 000042.sst   a file, under the backup that first uploaded it
+             cluster / ID                                 the cluster that the prefix belongs to
+
+S3 has no hard links, so a part refers to the unchanged files of earlier backups. Two rules keep those safe:
+
+- A part exists only once its list does, and `prune` deletes lists before files.
+- While a node is a member, only that node deletes its files, and never while it is writing a part.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import shutil
+from collections.abc import Callable, Collection, Iterable
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError, NewerFormat, StartupError
+from quorate.base.limits import MIB
+from quorate.server.backups.object_store import ObjectStore
+from quorate.server.backups.parts import Backup, Part, StoredFile, folder_of, is_id
+from quorate.server.backups.writer import BackupFailed, Writer, backups_before
+from quorate.server.directory.json_files import DOCUMENT_BYTES_MAX, decode_as, encode_document, reason
+
+_PART: Final = re.compile(r"(\w+)/([^/]+)\.json")
+_FILE_NAME: Final = re.compile(r"\w[\w.-]*")
+
+
+class S3Archive:
+    """The backups under one prefix, as listed when this object was created. Raises the errors of `ObjectStore`."""
+
+    def __init__(self, store: ObjectStore) -> None:
+        self.store = store
+        self._nodes: dict[str, list[str]] = {}
+        """For each backup, the nodes that have a part in it, by their `folder_of` names."""
+        for name, _ in sorted(store.sizes("parts")):
+            if (match := _PART.fullmatch(name)) and is_id(match[1]):
+                self._nodes.setdefault(match[1], []).append(match[2])
+
+    def __str__(self) -> str:
+        return str(self.store)
+
+    def ids(self, node: str | None = None) -> list[str]:
+        """Return the ids of all backups, or of those with a part of `node`, the oldest first."""
+        return [one for one, nodes in self._nodes.items() if node is None or folder_of(node) in nodes]
+
+    def read(self, backup_id: str) -> Backup:
+        backup = Backup(backup_id, Path(backup_id), {}, {})
+        for folder in self._nodes[backup_id]:
+            try:
+                part = self.part(backup_id, folder)
+            except NewerFormat:
+                raise
+            except (StartupError, FileNotFoundError) as error:
+                backup.problems[folder] = str(error)
+            else:
+                backup.parts[part.node] = part
+        return backup
+
+    def part(self, backup_id: str, folder: str) -> Part:
+        """Fetch one part's list of files. Raises `StartupError` if it is damaged."""
+        name, body = _part_name(backup_id, folder), b""
+        for piece in self.store.pieces(name):
+            body += piece
+            if len(body) > DOCUMENT_BYTES_MAX:
+                break
+        part = decode_as(body, f"{self}/{name}", Part, "the list of files", "use another backup")
+        if folder_of(part.node) != folder or not all(_FILE_NAME.fullmatch(file.name) for file in part.files):
+            raise StartupError(f"{self}/{name} names files outside its part; use another backup")
+        return part
+
+    def download(self, backup: Backup, folder: Path, on_bytes: Callable[[int], None]) -> None:
+        """Copy the files of `backup` into the empty `folder`, and make that its path. Verify it afterwards."""
+        needed, advice = backup.size_bytes, "Set TMPDIR to a larger folder"
+        if shutil.disk_usage(folder).free < needed:
+            raise CallerError(f"the backup needs {needed // MIB:,} MiB of temporary space in {folder.parent}. {advice}")
+        backup.path = folder
+        for node, part in backup.parts.items():
+            for file in part.files:
+                try:
+                    with contextlib.suppress(FileNotFoundError):  # The file stays empty, so it counts as damaged.
+                        self.store.download(_file_name(node, file), backup.store_of(node) / file.name, on_bytes)
+                except OSError as error:
+                    raise CallerError(f"cannot write to {folder.parent}: {reason(error)}. {advice}") from None
+
+    def require_cluster(self, cluster_id: str) -> bool:
+        """Raise `BackupFailed` if the prefix belongs to another cluster. Return False if it belongs to none yet."""
+        owners = [name for name, _ in self.store.sizes("cluster")]
+        if others := ", ".join(owner for owner in owners if owner != cluster_id):
+            raise BackupFailed(f"{self} is for backups of another cluster, {others}. Choose another prefix")
+        return bool(owners)
+
+    def prune(self, node: str, keep: int, members: Collection[str]) -> list[str]:
+        """Remove the backups before the latest `keep` that have a part of `node`, and return their ids.
+
+        Then delete the files that no backup needs: those of `node`, and of nodes that are no longer `members`.
+        """
+        old = backups_before(self.ids(), self.ids(node), keep)
+        self.store.delete(_part_name(one, folder) for one in old for folder in self._nodes.pop(one))
+        others = {folder_of(member) for member in members} - {folder_of(node)}
+        stored = [f"files/{name}" for name, _ in self.store.sizes("files") if name.partition("/")[0] not in others]
+        parts = (
+            self.part(one, folder) for one, nodes in self._nodes.items() for folder in nodes if folder not in others
+        )
+        needed = {_file_name(part.node, file) for part in parts for file in part.files}
+        self.store.delete(name for name in stored if name not in needed and _is_backup_file(name))
+        return old
+
+
+class S3PartWriter(Writer[ObjectStore]):
+    """Writes a node's part to object storage."""
+
+    def _prepare(self) -> dict[str, StoredFile]:
+        archive = S3Archive(self._target)
+        if not archive.require_cluster(self._cluster_id):
+            self._target.upload(f"cluster/{self._cluster_id}", [], 0)
+            archive.require_cluster(self._cluster_id)  # Another cluster may have begun at the same time.
+        own = archive.ids(self._node)
+        if self._id in own:
+            raise BackupFailed(f"{archive} has backup {self._id} already. Start another backup")
+        self._check_order(archive)
+        folder = f"files/{folder_of(self._node)}"
+        sizes = {f"{folder}/{name}": size for name, size in self._target.sizes(folder)}
+        # Files that are newer than the latest part are left over from interrupted backups.
+        latest = max(own, default="")
+        self._target.delete(name for name in sizes if _is_backup_file(name) and name.split("/")[2] > latest)
+        for backup_id in reversed(own):
+            with contextlib.suppress(StartupError, FileNotFoundError):  # It is damaged, so try the part before it.
+                files = archive.part(backup_id, folder_of(self._node)).files
+                return {one.name: one for one in files if sizes.get(_file_name(self._node, one)) == one.size_bytes}
+        return {}
+
+    def _share(self, file: StoredFile) -> bool:
+        return True
+
+    def _store(self, file: StoredFile, content: Iterable[bytes]) -> StoredFile:
+        file = replace(file, uploaded_in=self._id)
+        self._target.upload(_file_name(self._node, file), content, file.size_bytes)
+        return file
+
+    def _complete(self, part: Part) -> None:
+        body = encode_document(part, part.feature_level)
+        self._target.upload(_part_name(self._id, folder_of(self._node)), [body], len(body))
+
+    def _discard(self) -> None:
+        """Leave the files to the next backup, because an upload of their list may succeed after it has timed out."""
+
+
+def _part_name(backup_id: str, folder: str) -> str:
+    return f"parts/{backup_id}/{folder}.json"
+
+
+def _file_name(node: str, file: StoredFile) -> str:
+    return f"files/{folder_of(node)}/{file.uploaded_in}/{file.name}"
+
+
+def _is_backup_file(name: str) -> bool:
+    """False for other objects that happen to be under the prefix, which must never be deleted."""
+    words = name.split("/")
+    return len(words) == 4 and is_id(words[2])

@@ -1,0 +1,171 @@
+"""Reads and writes objects in S3, or a compatible service, through the optional package `obstore`.
+
+The endpoint and credentials come only from this process's environment. They are never sent to a node, and never
+appear in an error. All calls block, transfer in pieces of bounded size, and retry for a bounded time.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from collections.abc import Callable, Iterable, Iterator
+from datetime import timedelta
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from quorate.base.errors import CallerError, QuorateError, Unavailable
+from quorate.base.limits import MIB
+from quorate.net.address import without_passwords
+
+if TYPE_CHECKING:
+    from obstore.store import ClientConfig, S3Store
+
+SCHEME: Final = "s3://"
+PIECE_BYTES: Final = 8 * MIB
+"""The size of one request's body. S3 requires at least 5 MiB for all but the last part of an upload."""
+_UPLOAD_PIECES_MAX: Final = 10_000
+"""S3's limit for the parts of one upload."""
+_UPLOADS_IN_FLIGHT: Final = 2
+_RETRIES_MAX: Final = 8
+"""With pauses of up to 5 seconds, so that a backup outlasts a short restart of the server."""
+_URL: Final = re.compile(r"s3://([A-Za-z0-9][\w.-]{1,254})((?:/(?!\.\.?(?:/|$))[^/?#\x00-\x1f\x7f]+)*)/?", re.ASCII)
+_CREDENTIALS: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")
+_ADVICE: Final = {
+    "NoSuchBucket": "Create the bucket first",
+    "InvalidAccessKeyId": "Check AWS_ACCESS_KEY_ID",
+    "SignatureDoesNotMatch": "Check AWS_SECRET_ACCESS_KEY",
+    "AccessDenied": "The key needs the rights to list, get, put and delete objects",
+    "PermanentRedirect": "Set AWS_REGION to the bucket's region",
+    "AuthorizationHeaderMalformed": "Set AWS_REGION to the bucket's region",
+    "PreconditionFailed": "The object was replaced during the download. Run the command again",
+}
+
+
+class ObjectStore:
+    """The objects under `url`, which is s3://BUCKET or s3://BUCKET/PREFIX. Raises `CallerError` for any other URL.
+
+    Names are relative to the URL, and the empty name is the URL itself. Methods raise `CallerError` if the service
+    refuses a request, `Unavailable` if it fails, and `FileNotFoundError` for a missing object.
+    """
+
+    def __init__(self, url: str) -> None:
+        match = _URL.fullmatch(url)
+        if match is None or not url.isprintable():
+            raise CallerError(  # The URL is not shown, because it may contain credentials.
+                "an S3 URL is s3://BUCKET/PREFIX. Put the credentials into AWS_ACCESS_KEY_ID and "
+                "AWS_SECRET_ACCESS_KEY, and the address of another service than AWS into AWS_ENDPOINT_URL"
+            )
+        self._bucket, self.prefix = match[1], match[2].strip("/")
+
+    def __str__(self) -> str:
+        return f"{SCHEME}{self._bucket}/{self.prefix}".rstrip("/")
+
+    def sizes(self, folder: str) -> Iterator[tuple[str, int]]:
+        """Yield the name and size of every object below `folder`, with names relative to that folder."""
+        key = self._key(folder)
+        with self._explained(folder):
+            for page in self._store.list(key or None):
+                yield from ((one["path"][len(key) :].lstrip("/"), one["size"]) for one in page)
+
+    def size(self, name: str) -> int:
+        with self._explained(name):
+            return self._store.head(self._key(name))["size"]
+
+    def pieces(self, name: str) -> Iterator[bytes]:
+        """Yield the content of one version of an object. Each piece is a request with its own retries."""
+        with self._explained(name):
+            head = self._store.head(self._key(name))
+            for start in range(0, head["size"], PIECE_BYTES):
+                span = (start, min(start + PIECE_BYTES, head["size"]))
+                found = self._store.get(self._key(name), options={"range": span, "if_match": head["e_tag"] or "*"})
+                yield bytes(found.bytes())
+
+    def download(self, name: str, path: Path, on_bytes: Callable[[int], None]) -> None:
+        """Copy an object to the new file `path`. Also raises `OSError` if that file cannot be written."""
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with path.open("xb") as file:
+            for piece in self.pieces(name):
+                file.write(piece)
+                on_bytes(len(piece))
+
+    def upload(self, name: str, pieces: Iterable[bytes], size: int) -> None:
+        """Store the `size` bytes of `pieces` as an object, which appears completely or not at all."""
+        failures: list[Exception] = []
+
+        def watched() -> Iterator[bytes]:
+            try:
+                yield from pieces
+            except Exception as error:  # The library would replace it with an error of its own.
+                failures.append(error)
+                raise
+
+        body = b"".join(pieces) if size <= PIECE_BYTES else watched()
+        piece_bytes = max(PIECE_BYTES, size // _UPLOAD_PIECES_MAX + 1)
+        try:
+            with self._explained(name):
+                self._store.put(self._key(name), body, chunk_size=piece_bytes, max_concurrency=_UPLOADS_IN_FLIGHT)
+        finally:
+            if failures:
+                raise failures[0]
+
+    def delete(self, names: Iterable[str]) -> None:
+        """Delete these objects, if they exist. The library sends up to 1,000 in one request."""
+        if keys := [self._key(name) for name in names]:
+            with self._explained(""):
+                self._store.delete(keys)
+
+    def _key(self, name: str) -> str:
+        return f"{self.prefix}/{name}".strip("/")
+
+    @cached_property
+    def _store(self) -> S3Store:
+        # Without these variables, the library would ask a cloud's metadata service, on whatever network this is.
+        if not all(map(os.environ.get, _CREDENTIALS[:2])):
+            raise CallerError(f"{self} needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment")
+        from obstore.store import S3Store  # noqa: PLC0415 - an optional dependency
+
+        endpoint = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL") or ""
+        if endpoint and not re.fullmatch(r"https?://[\w.:\[\]-]+(/[\w./-]*)?", endpoint, re.ASCII):
+            raise CallerError("AWS_ENDPOINT_URL must be https://HOST[:PORT] or http://HOST[:PORT]")
+        options: ClientConfig = {"allow_http": endpoint.startswith("http://"), "timeout": timedelta(seconds=60)}
+        if authorities := os.environ.get("AWS_CA_BUNDLE"):
+            try:
+                options["root_certificate"] = Path(authorities).read_bytes()
+            except OSError as error:
+                raise CallerError(f"cannot read the file in AWS_CA_BUNDLE: {error.strerror}") from None
+        return S3Store(
+            self._bucket,
+            client_options=options,
+            retry_config={"max_retries": _RETRIES_MAX, "backoff": {"max_backoff": timedelta(seconds=5)}},
+        )
+
+    @contextlib.contextmanager
+    def _explained(self, name: str) -> Iterator[None]:
+        """Translate the library's errors, whose texts can quote the whole signed request."""
+        try:
+            from obstore.exceptions import BaseError  # noqa: PLC0415 - an optional dependency
+        except ImportError:
+            raise CallerError(f"{self} needs the package obstore. Install it with: pip install 'quorate[s3]'") from None
+        try:
+            yield
+        except (BaseError, OSError, ValueError) as error:
+            raise _translated(f"{self}/{name}".rstrip("/"), error) from None
+
+
+def _translated(url: str, error: Exception) -> QuorateError | FileNotFoundError:
+    text = str(error)
+    code = "".join(re.findall(r"<Code>(\w{1,64})</Code>", text)[:1])
+    if code in _ADVICE:
+        return CallerError(f"{url} was refused with {code}. {_ADVICE[code]}")
+    if isinstance(error, FileNotFoundError):
+        return FileNotFoundError(f"there is no object {url}")
+    if "403 Forbidden" in text:
+        return CallerError(
+            f"{url} was refused with {code or '403 Forbidden'}. Check the AWS credentials and their rights"
+        )
+    reason = code or without_passwords(text.partition("\n")[0].partition("<")[0])
+    for secret in filter(None, map(os.environ.get, _CREDENTIALS)):
+        reason = reason.replace(secret, "…")
+    return Unavailable(f"a request for {url} failed: {reason}. Check AWS_ENDPOINT_URL and AWS_REGION, and try again")

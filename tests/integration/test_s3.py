@@ -1,0 +1,159 @@
+"""Backups, exports and imports through a real S3 server."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import random
+import re
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from quorate.base.limits import MIB
+from quorate.cli.connections.link import Link
+from tests.boto_clients import SESSION, options
+from tests.conftest import ENVIRONMENT, Cluster, MakeCluster, run_cli
+from tests.integration.s3_server import BUCKET, KEY_ID, SECRET_KEY, S3Server
+from tests.settled import eventually
+
+pytestmark = [pytest.mark.integration, pytest.mark.needs("weed")]
+
+
+@pytest.fixture(scope="module")
+def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
+    """Nodes and commands that start during the tests know only this server."""
+    server = S3Server(tmp_path_factory.mktemp("s3"))
+    with pytest.MonkeyPatch.context() as patch:
+        for name in [name for name in ENVIRONMENT if name.startswith("AWS_")]:
+            patch.delitem(ENVIRONMENT, name)
+        for name, value in server.environment.items():
+            patch.setitem(ENVIRONMENT, name, value)
+        try:
+            server.start()
+            yield server
+        finally:
+            server.kill()
+
+
+def load(cluster: Cluster, seed: int, count: int) -> dict[str, bytes]:
+    """Store `count` incompressible values of 1 MiB."""
+    values = {f"big:{seed}-{number}": random.Random(f"{seed}-{number}").randbytes(MIB) for number in range(count)}
+    with Link(cluster.address()) as link:
+        for name, value in values.items():
+            link.command("SET", name, value)
+    return values
+
+
+def holds(cluster: Cluster, values: dict[str, bytes]) -> bool:
+    with Link(cluster.address()) as link:
+        return all(link.command("GET", name) == value for name, value in values.items())
+
+
+def dynamodb(cluster: Cluster) -> Any:
+    return SESSION.client("dynamodb", **options(cluster))
+
+
+def listed(url: str) -> dict[str, bool]:
+    """Whether each backup is complete."""
+    return {one["id"]: one["complete"] for one in json.loads(run_cli("backup", "list", url, "--json").stdout)}
+
+
+def test_a_cluster_that_has_lost_every_disk_is_restored(s3: S3Server, make_cluster: MakeCluster) -> None:
+    url, cluster = f"s3://{BUCKET}/whole cluster", make_cluster(patient=True)
+    values = load(cluster, 1, 20)
+    password = cluster.document("user", "set", "shop", "--write", "people")["password"]
+    cluster.output("put", "people", "ann", '{"city": "Rome"}', "--type", "application/json")
+    cluster.output("index", "create", "people", "city")
+    item = {"id": {"S": "a"}, "total": {"N": "3"}}
+    tables = dynamodb(cluster)
+    tables.create_table(
+        TableName="orders", KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}], BillingMode="PAY_PER_REQUEST",
+        AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
+    )  # fmt: skip
+    tables.put_item(TableName="orders", Item=item)
+    first = cluster.document("backup", url)
+    values |= load(cluster, 2, 1)
+    second = cluster.document("backup", url, "--keep", "1")
+    assert second["removed"] == [first["id"]] and second["copied_bytes"] < second["size_bytes"] / 10
+    assert listed(url) == {second["id"]: True}
+    cluster.kill_all()
+    assert KEY_ID not in cluster.logs() and SECRET_KEY not in cluster.logs()
+
+    assert run_cli("backup", "verify", url).returncode == 0
+    fresh = make_cluster(1, patient=True)
+    fresh.output("restore", url)
+    assert holds(fresh, values)
+    assert json.loads(fresh.output("get", "people", "ann", "--user", "shop", "--password", password)) == {
+        "city": "Rome"
+    }
+    eventually("the index is built", lambda: fresh.cli("index", "query", "people", "city", "Rome").stdout == b"ann\n")
+    found = dynamodb(fresh).get_item(TableName="orders", Key={"id": item["id"]})
+    assert found["Item"] == item
+    assert b"another cluster" in fresh.output("backup", url, code=1)
+
+
+def interrupted_backup(cluster: Cluster, url: str, fault: Callable[[], None]) -> tuple[int, dict[str, Any]]:
+    """Run a backup, and cause `fault` once node 3 has begun to upload."""
+    with ThreadPoolExecutor(1) as pool, Link(cluster.address(3)) as link:
+        running = pool.submit(cluster.cli, "backup", url, "--json")
+        while not ((part := link.document("KV.BACKUP", "STATUS"))["state"] == "writing" and part["copied_bytes"]):
+            assert not running.done(), running.result().stdout
+            time.sleep(0.01)
+        fault()
+        return running.result().returncode, json.loads(running.result().stdout)
+
+
+@pytest.mark.slow
+def test_backups_continue_after_the_server_and_a_node_were_killed(s3: S3Server, make_cluster: MakeCluster) -> None:
+    url, cluster = f"s3://{BUCKET}/killed", make_cluster(patient=True)
+    values = load(cluster, 1, 1)
+    first = cluster.document("backup", url)["id"]
+    values |= load(cluster, 2, 40)
+    code, lost = interrupted_backup(cluster, url, s3.kill)
+    s3.start()
+    assert code != 0 and not listed(url).get(lost["id"])
+    assert run_cli("backup", "verify", url, first).returncode == 0
+
+    values |= load(cluster, 3, 40)
+    code, partial = interrupted_backup(cluster, url, cluster.node(3).kill)
+    assert (code, listed(url)[partial["id"]]) == (5, False)
+    cluster.restart(3)
+    last = cluster.document("backup", url, "--keep", "1")["id"]
+    assert listed(url) == {last: True}
+    cluster.kill_all()
+    fresh = make_cluster(1, patient=True)
+    fresh.output("restore", url)
+    assert holds(fresh, values)
+
+
+def test_exports_and_imports(
+    s3: S3Server, make_cluster: MakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    url, cluster = f"s3://{BUCKET}/exports/big.jsonl", make_cluster(1, patient=True)
+    values = load(cluster, 1, 10)
+    cluster.output("export", "big", url)
+    cluster.output("export", "misspelled", url, code=4)
+    cluster.output("import", "copy", url)
+    assert holds(cluster, {name.replace("big:", "copy:"): value for name, value in values.items()})
+
+    for name, body in {
+        "manifest-summary.json": b'{"itemCount": 1}',
+        "manifest-files.json": b'{"dataFileS3Key": "elsewhere/data/a.json.gz"}',
+        "data/a.json.gz": gzip.compress(b'{"Item": {"id": {"S": "ann"}}}\n'),
+    }.items():
+        s3.client.put_object(Bucket=BUCKET, Key=f"AWSDynamoDB/01/{name}", Body=body)
+    cluster.output("import", "items", f"s3://{BUCKET}/AWSDynamoDB/01", "--key", "id")
+    assert json.loads(cluster.output("get", "items", "ann")) == {"id": "ann"}
+
+    cluster.output("import", "copy", f"{url}.missing", code=4)
+    assert b"NoSuchBucket" in cluster.cli("export", "big", "s3://no-such-bucket/x").stderr
+    monkeypatch.setitem(ENVIRONMENT, "AWS_SECRET_ACCESS_KEY", "wrong-secret-key")
+    refused = run_cli("backup", "list", f"s3://{BUCKET}")
+    assert refused.returncode == 1 and b"AWS_SECRET_ACCESS_KEY" in refused.stderr
+    assert not re.search(f"{KEY_ID}|wrong-secret-key", refused.stderr.decode())

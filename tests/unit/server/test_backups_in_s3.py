@@ -1,0 +1,145 @@
+"""The rules of backups in object storage, on the library's store in memory. A real server is in tests/integration."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+from obstore.store import MemoryStore
+
+from quorate.base.errors import CallerError, StartupError, Unavailable
+from quorate.server.backups.in_s3 import S3Archive
+from quorate.server.backups.object_store import ObjectStore, _translated
+from quorate.server.backups.parts import chosen_backup, verify
+from quorate.server.backups.writer import BackupFailed
+from tests.unit.server.backup_nodes import Node
+
+FIRST, SECOND, THIRD = (f"2026120{day}T000000Z" for day in (1, 2, 3))
+
+
+@pytest.fixture
+def store():
+    store = ObjectStore("s3://bucket/some/prefix")
+    store._store = MemoryStore()
+    return store
+
+
+@pytest.fixture
+def nodes(store, tmp_path):
+    nodes = [Node(tmp_path, number, 2) for number in (1, 2)]
+    for node in nodes:
+        node.s3 = store
+        node.write(b"first")
+        node.back_up(FIRST)
+    yield nodes
+    for node in nodes:
+        node.engine.close()
+
+
+def faults(store, backup_id, tmp_path):
+    """The nodes whose parts are missing or damaged."""
+    archive, folder = S3Archive(store), tmp_path / "download"
+    backup = chosen_backup(archive, backup_id)
+    folder.mkdir()
+    archive.download(backup, folder, lambda count: None)
+    verify(backup)
+    shutil.rmtree(folder)
+    return sorted({*backup.missing, *backup.problems})
+
+
+def tables(store, node):
+    """For each stored table of `node`, the backup that uploaded it."""
+    return sorted(name.partition("/")[0] for name, _ in store.sizes(f"files/{node}") if name.endswith(".sst"))
+
+
+def test_a_file_is_uploaded_once_and_outlives_the_backup_that_uploaded_it(store, nodes, tmp_path):
+    store.upload("files/n1/notes.txt", [b"mine"], 4)
+    for node in nodes:
+        node.write(b"second")
+        node.back_up(SECOND)
+    assert [S3Archive(store).prune(node.name, 1, ["n1", "n2"]) for node in nodes] == [[FIRST], []]
+    assert tables(store, "n1") == tables(store, "n2") == [FIRST, SECOND]
+    assert not faults(store, SECOND, tmp_path)
+    assert store.size("files/n1/notes.txt") == 4
+
+    nodes[0].back_up(THIRD, full=True)
+    S3Archive(store).prune("n1", 1, ["n1"])
+    assert (tables(store, "n1"), tables(store, "n2")) == ([THIRD, THIRD], []), "n2 has left the cluster"
+
+
+def test_pruning_spares_the_files_that_another_member_is_uploading(store, nodes, tmp_path, monkeypatch):
+    nodes[0].back_up(SECOND)
+    upload = store.upload
+
+    def upload_and_prune(name, pieces, size):
+        upload(name, pieces, size)
+        S3Archive(store).prune("n1", 1, ["n1", "n2"])
+
+    monkeypatch.setattr(store, "upload", upload_and_prune)
+    nodes[1].write(b"second")
+    nodes[1].back_up(SECOND)
+    assert S3Archive(store).ids() == [SECOND] and not faults(store, SECOND, tmp_path)
+
+
+def test_an_interrupted_part_does_not_count_and_its_files_are_removed(store, nodes, tmp_path, monkeypatch):
+    nodes[0].back_up(SECOND)
+    upload = store.upload
+
+    def fail_at_the_list(name, pieces, size):
+        if name.startswith("parts/"):
+            raise Unavailable("the server is gone")
+        upload(name, pieces, size)
+
+    nodes[1].write(b"second")
+    with monkeypatch.context() as patch, pytest.raises(Unavailable):
+        patch.setattr(store, "upload", fail_at_the_list)
+        nodes[1].back_up(SECOND)
+    assert faults(store, SECOND, tmp_path) == ["n2"]
+    nodes[1].back_up(THIRD)
+    assert tables(store, "n2") == [FIRST, THIRD]
+
+
+def test_a_lost_file_is_reported_and_uploaded_again(store, nodes, tmp_path):
+    store.delete(f"files/n1/{name}" for name, _ in store.sizes("files/n1") if name.endswith(".sst"))
+    assert faults(store, FIRST, tmp_path) == ["n1"]
+    for node in nodes:
+        node.back_up(SECOND)
+    assert not faults(store, SECOND, tmp_path)
+
+
+def test_no_file_is_removed_while_a_list_is_unreadable(store, nodes):
+    nodes[0].back_up(SECOND, full=True)
+    store.upload(f"parts/{FIRST}/n1.json", [b"{"], 1)
+    with pytest.raises(StartupError, match="damaged"):
+        S3Archive(store).prune("n1", 5, ["n1", "n2"])
+    assert tables(store, "n1") == [FIRST, SECOND]
+
+
+def test_a_prefix_belongs_to_one_cluster(nodes):
+    nodes[0].cluster_id = "d" * 32
+    with pytest.raises(BackupFailed, match="another cluster"):
+        nodes[0].back_up(SECOND)
+
+
+def test_an_upload_ends_with_the_error_of_its_source(store):
+    def pieces():
+        yield bytes(9 * 2**20)
+        raise BackupFailed("the node was stopped")
+
+    with pytest.raises(BackupFailed):
+        store.upload("large", pieces(), 20 * 2**20)
+    assert not list(store.sizes(""))
+
+
+def test_no_client_is_made_without_credentials(monkeypatch):
+    """The library would look for them at a metadata address."""
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID", raising=False)
+    monkeypatch.setattr("obstore.store.S3Store", lambda *_, **__: pytest.fail("a client was made"))
+    with pytest.raises(CallerError, match="AWS_ACCESS_KEY_ID"):
+        ObjectStore("s3://bucket").size("x")
+
+
+@pytest.mark.parametrize("text", ["403 Forbidden: <Error><Code>Other</Code>sesame</Error>", "bad header sesame"])
+def test_errors_do_not_quote_credentials(monkeypatch, text):
+    monkeypatch.setenv("AWS_SESSION_TOKEN", "sesame")
+    assert "sesame" not in str(_translated("s3://bucket", OSError(text)))
