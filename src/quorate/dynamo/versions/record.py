@@ -102,7 +102,7 @@ def refuse_contradictions(record: Record) -> None:
         last = actor
     elements = record.elements
     if elements and not _are_in_order(elements, clock):
-        raise msgspec.DecodeError("no record: its cells do not fit its clock")
+        raise msgspec.DecodeError("no record: its elements do not fit its clock")
 
 
 def _are_in_order(elements: Elements, clock: VersionVector) -> bool:
@@ -137,5 +137,7 @@ def check(record: Record) -> None:
         assert 1 <= counter <= record.clock.get(actor, 0), "the clock covers each sibling"
         is_last = counter == record.clock[actor] or alias_of(actor, counter) in record.clock
         assert record.elements or is_last, "a sibling is the last event of its actor"
-    assert _are_in_order(record.elements, record.clock), "cells are ordered by name and dot, and the clock covers them"
+    assert _are_in_order(record.elements, record.clock), (
+        "elements are ordered by name and dot, and the clock covers them"
+    )
     assert all(counter >= 1 for counter in record.clock.values())

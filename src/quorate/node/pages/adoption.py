@@ -1,11 +1,10 @@
-"""A write that replaces all that a key holds by a tree that was built beforehand.
+"""*Adoption*: a write that replaces a key's whole value with a tree that was built beforehand.
 
-The elements of such a tree need their dot before the write has a coordinator. So a *builder* has an actor of its own,
-and gives all elements of one tree the same dot. The write adds that dot to the key's clock. A builder continues an
-actor only for a key whose clock has its last event, and each event replaces all earlier elements. So all elements that
-a record has of a builder's actor have the counter that is in the record's clock.
+The tree's elements need a dot before the write has a coordinator. So the *builder* has its own actor, gives all
+elements the same dot, and the write adds that dot to the key's clock. A builder continues an actor only if the key's
+clock has its last write. Hence all of a builder's elements in a record have the counter that is in the record's clock.
 
-An intent must not hold such a write, because nothing would keep or move the pages that it names.
+A transaction's intent must not hold an adoption, because nothing would keep or move its pages.
 """
 
 from __future__ import annotations
@@ -16,6 +15,7 @@ from typing import Final, Protocol
 import msgspec
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Code
 from quorate.dynamo.versions.actor import MEMBER_BITS, member_of
 from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Counter, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import descends
@@ -26,22 +26,22 @@ from quorate.node.pages.page_set import PageSet
 from quorate.storage.element_types import Element, Paged
 
 BUILDERS: Final = (1 << MEMBER_BITS) - 2
-"""In place of a member's number, in the actors of builders."""
-HAS_CHANGED: Final = "the key has changed while the command ran; repeat the command"
+"""The member number in the actors of builders. No real member has it."""
+HAS_CHANGED: Final = Code.KEY_CHANGED.value
 
 
 class Adoption(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The value of a change `ADOPT`."""
+    """The payload of an `ADOPT` change."""
 
     top: Element | None = None
-    """Stands for the tree. None: the key is only cleared."""
+    """The element that refers to the tree. With None, the key is only cleared."""
     counter: Counter = 1
-    """Of the elements' dot."""
+    """The counter in the dot of all elements in the tree."""
     seen: VersionVector | None = None
-    """If it is set, the write is refused if the key holds anything that a reader with this clock was not shown."""
+    """If set, the write is refused if the key holds anything that a reader with this clock was not shown."""
 
     def changes(self) -> tuple[Change, ...]:
-        """A lifetime may follow them."""
+        """The changes that clear the key and adopt the tree. The caller may append a change of the TTL."""
         return (*DELETE, Change(ADOPT, b"" if self.top is None else self.top.name, msgspec.msgpack.encode(self)))
 
 
@@ -53,7 +53,7 @@ def is_builder(actor: Actor) -> bool:
 
 
 def is_conditional(change: Change) -> bool:
-    """True if the `ADOPT` gives the key a tree only if the key is still as it was read."""
+    """True if this `ADOPT` change installs a tree only if the key is unchanged since it was read."""
     try:
         adoption = _decode(change.value if isinstance(change.value, bytes) else b"")
     except msgspec.DecodeError:
@@ -62,7 +62,7 @@ def is_conditional(change: Change) -> bool:
 
 
 def checked(change: Change, record: Record | None) -> Adoption:
-    """The adoption in `change`. Raises `CallerError` if `record` must not be replaced by it."""
+    """Decode the adoption in `change`. Raises `CallerError` if it is malformed, or must not replace `record`."""
     try:
         adoption = _decode(change.value if isinstance(change.value, bytes) else b"")
     except msgspec.DecodeError as error:
@@ -81,20 +81,22 @@ def checked(change: Change, record: Record | None) -> Adoption:
 
 
 def _hides_a_value(record: Record) -> bool:
-    """Of a paged record: readers see only one of its types."""
+    """True if a paged record holds values of several types, of which readers see only one."""
     return len(value_elements(record.elements)) > 1 or any(sibling.kind != TOMBSTONE for sibling in record.siblings)
 
 
 class NewTree(Protocol):
-    """The place of one tree while it is built."""
+    """Stores and replicates a tree under construction."""
 
     pages: PageSet
     event: tuple[Actor, int, int]
     """The actor, counter and HLC time of all its elements."""
 
     def save(self, roots: list[bytes], is_complete: bool, reply: Callable[[str], None]) -> None:
-        """Store the new pages of these trees, and pass them on to the key's replicas. The reply comes in a later turn
-        of the event loop. It is empty, or the reason of a failure."""
+        """Store the new pages of these trees, and offer them to the key's replicas.
+
+        `reply` is called in a later iteration of the event loop, with "" or the reason for a failure.
+        """
         ...
 
 
@@ -104,13 +106,14 @@ class Builder(Protocol):
     fanout: int
 
     def begin(self, key: bytes, clock: VersionVector, time: int) -> NewTree:
-        """A tree for the storage key that was just read with this clock and HLC time."""
+        """Start a tree for the storage key `key`, which was just read with this clock and HLC time."""
         ...
 
     def discard(self, key: bytes, refused: Adoption) -> None:
-        """No replica has this tree, so the next one can use its dot. A new actor would lengthen the key's clock."""
+        """Let the next tree reuse the dot of one that no replica has adopted. A new actor would lengthen the key's
+        clock."""
         ...
 
     def keep(self, pages: PageSet) -> None:
-        """Keep the `roots` of a reader for some more seconds."""
+        """Protect the trees that a reader of `pages` uses from garbage collection for a few more seconds."""
         ...

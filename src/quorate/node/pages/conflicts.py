@@ -1,10 +1,10 @@
-"""What a replica tells the coordinator of a put that was to replace everything, if a paged collection stands beside it.
+"""A replica's reply to a put that should replace everything, when the replica holds a paged collection beside it.
 
-`dynamo.quorum.second_round` needs the sums among the members, or the first event of each writer. Finding either takes a
-pass over the collection. The put is stored first, and only the reply waits for the steps of that pass.
+The put's second round needs the counter shards among the members, or the first write of each actor. Finding either
+takes a pass over the collection. The put is stored first, and only the reply waits for that pass.
 
-A replica with many sums replies with the roots of its trees instead. The coordinator fetches
-them, and keeps them as the put's marks (`mark_trees`).
+A replica with many shards replies with the roots of its trees instead. The coordinator fetches them, and keeps them as
+the put's observed resets (`mark_trees`).
 """
 
 from __future__ import annotations
@@ -34,23 +34,23 @@ _decode_assigned: Final = msgspec.msgpack.Decoder(list[list[tuple[int, int, int,
 
 @dataclass(frozen=True)
 class Contest:
-    """A reply that needs a pass over the trees of `merged`."""
+    """A reply to a put that can be completed only by a pass over the trees of `merged`."""
 
     key: bytes
     merged: Record
     keeps_elements: bool
     others: Context
-    """As far as it follows from the record alone."""
+    """What conflicts with the put, as far as the record shows it without its pages."""
 
 
 def contest_if_paged(key: bytes, merged: Record, flags: int, found: Told) -> Told | Contest:
-    """`found`: what `told` makes of `merged` without its pages."""
+    """`found`, the reply computed from `merged` alone, or a `Contest` if the reply also needs the pages."""
     trees, keeps_elements = [] if flags & FLAG_CHANGES_ELEMENTS else trees_of(merged), bool(flags & FLAG_KEEPS_ELEMENTS)
     return Contest(key, merged, keeps_elements, found[0]) if trees and (keeps_elements or sums_in(trees)) else found
 
 
 def told_by_trees(contest: Contest) -> Told | None:
-    """The reply with trees in place of the marks of their sums. None: it needs `telling`."""
+    """The reply with whole trees in place of observed resets, if there are many. None if it needs `telling`."""
     trees = [with_order(top, tree.EMPTY) for top in trees_of(contest.merged) if sums_in([top])]
     if contest.keeps_elements or sums_in(trees) <= mark_trees.marks_max(paged_in(trees[0]).fanout):
         return None
@@ -58,14 +58,16 @@ def told_by_trees(contest: Contest) -> Told | None:
 
 
 def reset_of(sent: Record, told: Context, copies: list[Record]) -> Record:
-    """A record whose merge removes the members that replicas have `told` of, and has their `copies` as marks."""
+    """A record that, when merged, removes the members which replicas have reported, and keeps their `copies` as reset
+    trees."""
     own = sent.siblings[0]
     clock = {actor: end_of_block(counter) for actor, counter in told.clock.items()}
     return Record(clock, [], mark_trees.of_other_copies(copies, own.dot, max(own.time, told.time)))
 
 
 def _may_have_sums(rows: Rows) -> bool:
-    """This decodes a whole leaf as one array, which is much faster than making its elements."""
+    """False if a leaf has no counter shards. It decodes the leaf as one array, which is much faster than building
+    elements."""
     try:
         _decode_assigned(b"".join([b"\xdd", len(rows).to_bytes(4, "big"), *[row[1] for row in rows]]))
     except msgspec.DecodeError:
@@ -74,23 +76,23 @@ def _may_have_sums(rows: Rows) -> bool:
 
 
 def telling(pages: PageSet, contest: Contest) -> Divided[Told]:
-    """What `told` makes of the record with all its elements. Raises `PagesMissing`."""
+    """The steps that compute the reply from all elements of the record. Raises `PagesMissing`."""
     merged, others, trees = contest.merged, contest.others, trees_of(contest.merged)
-    clock, marks = merged.clock, list(others.marks)
+    clock, resets = merged.clock, list(others.marks)
     if contest.keeps_elements:
         clock = before_each([element for element in merged.elements if not can_be_paged(element.name)], clock)
-    wanted = min(len(marks) + sums_in(trees), CONTEXT_MARKS_MAX)
+    wanted = min(len(resets) + sums_in(trees), CONTEXT_MARKS_MAX)
     leaves = size_bytes = 0
     for top in trees:
         for rows in tree.leaves(pages, paged_in(top).root, tree.EMPTY, lambda _: True):
             if contest.keeps_elements:
                 clock = before_each([element for row in rows for element in elements_in(row)], clock)
-            elif len(marks) >= wanted:
+            elif len(resets) >= wanted:
                 break
             elif _may_have_sums(rows):
-                marks += observed_resets_for([element for row in rows for element in elements_in(row)])
+                resets += observed_resets_for([element for row in rows for element in elements_in(row)])
             leaves, size_bytes = leaves + 1, size_bytes + sum([len(row[0]) + len(row[1]) for row in rows])
             if leaves >= paged_in(top).fanout or size_bytes > _BYTES_PER_STEP:
                 leaves = size_bytes = 0
                 yield
-    return Context(clock, others.time, 0, others.ended, tuple(marks[:CONTEXT_MARKS_MAX])), b""
+    return Context(clock, others.time, 0, others.ended, tuple(resets[:CONTEXT_MARKS_MAX])), b""

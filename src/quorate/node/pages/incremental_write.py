@@ -1,39 +1,37 @@
-"""The result of a long write that was worked out in steps (`long_writes`), before the write itself runs."""
+"""The result of a long write that was computed in steps (`long_writes`), before the write itself runs."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from quorate.base.errors import CallerError
 from quorate.dynamo.quorum.requests import Outcome
 from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Record
 from quorate.node.crdt.changes import Change
-
-if TYPE_CHECKING:
-    from quorate.node.leases.takes import VersionRange
-    from quorate.node.versions.write_rules import Rules
+from quorate.node.leases.takes import VersionRange
+from quorate.node.versions.write_rules import Rules
 
 
 class IncrementalWrite:
-    """It is only a cache: a write that meets another record or has another actor does all the work itself."""
+    """A precomputed write. It is only a cache: a write that finds another record or actor does all the work itself."""
 
     def __init__(
         self, base: Record | None, changes: tuple[Change, ...], event: tuple[Actor, int, int], linear: bool
     ) -> None:
-        """`event`: its actor, its HLC time, and the time in milliseconds. `linear`: as in `Rules`."""
+        """`event` is the write's actor, its HLC time, and the Unix time in ms. `linear` is true for
+        `conflicts=none`."""
         self.base = base
         self.changes = changes
         self.event = event
         self._linear = linear
         self.minted: Actor = 0
-        """The actor, if it is new. The write takes it in place of another new one."""
+        """The actor, if it was newly minted. The write uses it instead of minting another."""
         self.outcomes: list[Outcome] | CallerError | None = None
-        """None: the rehearsal is not finished, or the write cannot be divided."""
+        """The outcome of each change. None if the steps have not finished, or the write cannot be divided."""
         self.result: Record | None = None
-        """None: nothing has changed."""
+        """The new record, or None if the write changes nothing."""
         self.spans: list[VersionRange] = []
-        """Of the members that it removes from an always-writable bucket."""
+        """The versions of the members that the write removes, in an always-writable bucket."""
 
     def builds_on(self, record: Record | None) -> bool:
         base = self.base
@@ -41,7 +39,7 @@ class IncrementalWrite:
             return base is record
         if (base.clock, base.elements) != (record.clock, record.elements):
             return False
-        # Each attempt at writing an expired register first makes a tombstone, with a time of its own.
+        # Each attempt to write an expired register first makes a tombstone with a new time, so ignore tombstones.
         is_deleted = self._linear and all(one.kind == TOMBSTONE for one in (*base.siblings, *record.siblings))
         return is_deleted or base.siblings == record.siblings
 
@@ -53,7 +51,7 @@ class IncrementalWrite:
 
 
 class Unrehearsed(Exception):
-    """A long write can be repeated when this rehearsal has been finished."""
+    """Raised by a long write that must first be computed in steps. It can be repeated afterwards."""
 
     def __init__(self, rehearsal: IncrementalWrite, rules: Rules) -> None:
         super().__init__()

@@ -1,11 +1,10 @@
-"""How the elements of a large collection lie in trees.
+"""How the elements of a large collection are laid out in trees.
 
-In a *paged* record, one element stands for all elements of a type. It is named like the type, has the time of the
-newest of them, and its value is a `Paged`. So code that asks only for a key's type or lifetime needs no page.
+In a *paged* record, one element, the *top*, takes the place of all elements of a type. Its name is the type's byte, its
+time is that of the newest element, and its value is a `Paged`. So a key's type and TTL can be read without any page.
 
-The tree has one row for each name, with all elements of that name. A sorted set has a second tree, ordered by score.
-
-A record with trees of marks (`mark_trees`) is paged too, even if it holds a string or a tombstone.
+The tree has one row per name, with all elements of that name. A sorted set has a second tree, ordered by score. A
+record with reset trees (`mark_trees`) is paged too, even if it holds a string or a tombstone.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from quorate.node.pages.page_set import ID_BYTES, PageSet, Row
 from quorate.storage.element_types import Element, Elements, Expiry, Paged, ResetTree, UnpagedValue
 
 ELEMENT_BYTES: Final = 40
-"""What an element counts for beside its name and its value. Part of the format."""
+"""The size that an element counts for, in addition to its name and value. It is part of the stored format."""
 SCORE_BYTES: Final = 8
 _NEVER_PAGED: Final = (COUNTER, HYPERLOGLOG)
 _SIGN: Final = 1 << 63
@@ -43,7 +42,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(list[tuple[Actor, Counter, int, UnpagedValue]]).decode
 
 Named = dict[bytes, Elements]
-"""Name → its elements."""
+"""Elements grouped by name."""
 
 
 def can_be_paged(name: bytes) -> bool:
@@ -55,7 +54,8 @@ def is_paged(record: Record | None) -> bool:
 
 
 def are_paged(elements: Elements) -> bool:
-    """Either all types of a record are paged, or none is."""
+    """True if `elements` refer to trees. One element decides, because either all types of a record are paged or none
+    is."""
     for element in reversed(elements):
         if element.name[:1] not in _NEVER_PAGED and element.name != EXPIRY:
             value_type = type(element.value)
@@ -64,7 +64,7 @@ def are_paged(elements: Elements) -> bool:
 
 
 def _trees_of(elements: Elements) -> list[Paged]:
-    """Those of members, after those of marks."""
+    """The trees that `elements` refer to: first the reset trees, then those of members."""
     found: list[Paged] = []
     for element in elements if are_paged(elements) else ():
         value = element.value
@@ -76,17 +76,17 @@ def _trees_of(elements: Elements) -> list[Paged]:
 
 
 def roots_of(elements: Elements) -> list[bytes]:
-    """Of all trees that these elements name."""
+    """The roots of all trees that `elements` refer to."""
     return [root for paged in _trees_of(elements) for root in (paged.root, paged.order) if root]
 
 
 def may_be_paged(body: bytes) -> bool:
-    """False for nearly every encoded record that is not."""
+    """A quick test of an encoded record: true if it is paged, and rarely otherwise."""
     return _IN_PAGED_RECORDS in body
 
 
 def roots_in(body: bytes) -> list[bytes]:
-    """The same of an encoded record, which is rarely decoded unless it is paged. What is no record has none."""
+    """The roots of all trees that an encoded record refers to. Empty if it cannot be decoded."""
     try:
         return roots_of(decode_record(body).elements) if may_be_paged(body) else []
     except msgspec.DecodeError:
@@ -94,15 +94,15 @@ def roots_in(body: bytes) -> list[bytes]:
 
 
 def paged_in(element: Element) -> Paged:
-    assert isinstance(element.value, Paged), "the cell stands for a tree"
+    assert isinstance(element.value, Paged), "the element stands for a tree"
     return element.value
 
 
 def hidden_before(record: Record, now_ms: int) -> int:
-    """The HLC time before which elements of a paged record have expired; 0: none has."""
-    lifetime = record.elements[0].value
+    """The HLC time before which the elements of a paged record have expired, or 0 if none has."""
+    expiry = record.elements[0].value
     is_plain = len(record.elements) == 2 and all(sibling.kind == TOMBSTONE for sibling in record.siblings)
-    if is_plain and isinstance(lifetime, Expiry) and not (lifetime.expiry_ms or lifetime.keeps_expired):
+    if is_plain and isinstance(expiry, Expiry) and not (expiry.expiry_ms or expiry.keeps_expired):
         return 0
     elements = [
         Element(element.name, element.actor, 1, paged_in(element).oldest) if can_be_paged(element.name) else element
@@ -113,23 +113,23 @@ def hidden_before(record: Record, now_ms: int) -> int:
 
 
 def fanout_of(record: Record) -> int:
-    """Of a paged record."""
+    """The average number of rows per page in the trees of a paged record."""
     return _trees_of(record.elements[-1:] if can_be_paged(record.elements[-1].name) else record.elements)[-1].fanout
 
 
 def paged_bytes(record: Record | None) -> int:
-    """The size of the elements that a record has in pages, with its marks."""
+    """The size of all elements that `record` has in pages, including its reset trees."""
     return 0 if record is None else sum([paged.size_bytes for paged in _trees_of(record.elements)])
 
 
 def member_bytes(record: Record) -> int:
-    """The same without marks."""
+    """The size of the members that `record` has in pages, without its reset trees."""
     elements = record.elements if is_paged(record) else ()
     return sum([element.value.size_bytes for element in elements if isinstance(element.value, Paged)])
 
 
 def paged_rows(record: Record | None) -> int:
-    """The number of rows in the leaves of all its trees."""
+    """The number of rows in the leaves of all trees of `record`."""
     return (
         0 if record is None else sum([paged.count * (2 if paged.order else 1) for paged in _trees_of(record.elements)])
     )
@@ -153,20 +153,20 @@ def size_of(elements: Iterable[Element]) -> int:
 
 
 def named(pages: PageSet, top: Element, names: Iterable[bytes]) -> Named:
-    """The elements of those names that exist. `top`: the element that stands for the tree."""
+    """Look up the elements with these names in the tree of `top`. Absent names are left out."""
     return {name: elements_in(row) for name, row in tree.find_all(pages, paged_in(top).root, names).items()}
 
 
 def elements_since(pages: PageSet, top: Element, time: int = 0) -> Elements:
-    """All elements that were written at `time` or later."""
+    """All elements in the tree of `top` that were written at the HLC `time` or later."""
     rows = tree.written_since(pages, paged_in(top).root, time)
     return tuple([element for row in rows for element in elements_in(row) if element.time >= time])
 
 
 def changed(pages: PageSet, top: Element | None, before: Named, after: Named, fanout: int) -> Element | None:
-    """The tree in which the elements `before` are replaced by those `after`. All are of one type. None: it is empty.
+    """The top of the tree in which the elements `before` are replaced by those `after`, or None if it is empty.
 
-    `fanout` counts only for a new tree.
+    All elements must be of one type. `fanout` applies only if `top` is None.
     """
     rows: dict[bytes, Row | None] = {}
     gone: list[Element] = []
@@ -202,12 +202,12 @@ def with_order(top: Element, order: bytes) -> Element:
 
 
 def built(pages: PageSet, elements: Elements, fanout: int) -> Element | None:
-    """A new tree with these elements of one type."""
+    """Build a tree of `elements`, which are all of one type. Returns its top, or None if there are no elements."""
     return changed(pages, None, {}, by_name(elements), fanout)
 
 
 def split(pages: PageSet, elements: Elements, fanout: int) -> tuple[Elements, dict[bytes, Element]]:
-    """The elements that are never paged, and a tree for each other type."""
+    """The elements that are never paged, and the top of a tree for each other type. Missing trees are built."""
     kinds = groupby([element for element in elements if can_be_paged(element.name)], lambda element: element.name[:1])
     if are_paged(elements):
         trees = {kind: next(group) for kind, group in kinds}
@@ -217,12 +217,12 @@ def split(pages: PageSet, elements: Elements, fanout: int) -> tuple[Elements, di
 
 
 def joined(others: Iterable[Element], more: Iterable[Element | None]) -> Elements:
-    """Elements of different names, in the order of a record."""
+    """Both groups of elements in the order of a record. They must not share a name."""
     return tuple(sorted([*others, *[element for element in more if element is not None]], key=_name))
 
 
 def unpaged(pages: PageSet, record: Record) -> Record:
-    """`record` with all its elements, and without trees of marks. This reads every page."""
+    """`record` with all its elements inline, and without reset trees. This reads every page."""
     if not is_paged(record):
         return record
     others, trees = split(pages, record.elements, 0)
@@ -232,13 +232,13 @@ def unpaged(pages: PageSet, record: Record) -> Record:
 
 
 def order_key(score: float, member: bytes = b"") -> bytes:
-    """Sorts as (score, member) does."""
+    """The key of a row in the tree by score. Its bytes sort like (score, member)."""
     bits = _BITS.unpack(score_of(score + 0.0))[0]  # Adding 0.0 turns -0.0 into 0.0, which it equals.
     return _BITS.pack(bits ^ _ALL_BITS if bits & _SIGN else bits | _SIGN) + member
 
 
 def entry_in(row: Row) -> tuple[float, bytes]:
-    """The score and member of a row of the second tree."""
+    """The score and the member in a row of the tree by score."""
     bits = _BITS.unpack_from(row[0])[0]
     score = _SCORE.unpack(_BITS.pack(bits ^ _SIGN if bits & _SIGN else bits ^ _ALL_BITS))[0]
     return -0.0 if row[1] else score, row[0][SCORE_BYTES:]

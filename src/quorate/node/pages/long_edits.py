@@ -1,4 +1,4 @@
-"""An edit of many members, in steps between which the node serves other requests."""
+"""Edits many members of a tree in steps, between which the node serves other requests."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ _BACKLOG_MAX: Final = 1 << 18
 
 
 def scattered_per_step(fanout: int) -> int:
-    """How many members one step changes if each may have a page of its own."""
+    """How many members one step may change if each of them may be in a different page."""
     return 4 * fanout
 
 
 def built_in_steps(pages: PageSet, elements: Elements, fanout: int) -> Divided[Element | None]:
-    """As `layout.built`."""
+    """Like `layout.built`, but in steps."""
     edit, members = LongEdit(pages, None, fanout), groupby(elements, attrgetter("name"))
     while named := {name: tuple(group) for name, group in islice(members, fanout * fanout)}:
         yield from edit.change({}, named)
@@ -35,12 +35,15 @@ def built_in_steps(pages: PageSet, elements: Elements, fanout: int) -> Divided[E
 
 
 class LongEdit:
-    """Changes come in the order of their names. Those of the order by score are collected, and then made in their own
-    order, so that each of its pages is rewritten about once. Every method may raise `PagesMissing`."""
+    """One edit in progress. Every method may raise `PagesMissing`.
+
+    Changes arrive sorted by name. Their effects on a sorted set's tree by score are collected, and applied later in
+    that tree's order, so that each of its pages is rewritten about once.
+    """
 
     def __init__(self, pages: PageSet, top: Element | None, fanout: int) -> None:
         self.top = top
-        """Stands for the tree. It is complete after `settle`."""
+        """The top of the edited tree. Its tree by score is up to date only after `settle`."""
         self._pages = pages
         self._fanout = fanout
         self.backlog: dict[bytes, Row | None] = {}
@@ -50,7 +53,7 @@ class LongEdit:
         return [] if self.top is None else layout.roots_of((self.top,))
 
     def postponing(self, work: Callable[[], T]) -> T:
-        """Do `work`, and only collect its edits of the order by score."""
+        """Run `work`, but only collect its edits of the tree by score."""
         outer, self._pages.backlog = self._pages.backlog, self.backlog
         try:
             return work()
@@ -58,7 +61,7 @@ class LongEdit:
             self._pages.backlog = outer
 
     def change(self, before: Named, after: Named) -> Iterator[None]:
-        """As `layout.changed`. It yields after each step."""
+        """Replace the elements `before` by those `after`, as `layout.changed` does. It yields after each step."""
         self.top = self.postponing(lambda: layout.changed(self._pages, self.top, before, after, self._fanout))
         if self.top is None:
             self.backlog.clear()
@@ -67,7 +70,7 @@ class LongEdit:
             yield from self.settle()
 
     def settle(self) -> Iterator[None]:
-        """Bring the order by score up to date. It yields between its steps."""
+        """Apply the collected edits to the tree by score. It yields between steps."""
         backlog, runs = self.backlog, list[list[bytes]]()
         unsorted = iter(backlog)
         while run := sorted(islice(unsorted, _SORTED_PER_STEP)):

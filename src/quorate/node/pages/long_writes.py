@@ -1,7 +1,7 @@
-"""Works out a write of many members in steps, between which the node serves other requests.
+"""Computes a write of many members in steps, between which the node serves other requests.
 
-Each step is an ordinary write of some members, on the result of the step before. All steps have the same dot and time,
-so together they are one event. Nothing is visible until the write itself runs and finds the result
+Each step is an ordinary write of some members, on the result of the previous step. All steps use the same dot and time,
+so together they are one write. Nothing is visible until the write itself runs and finds the result
 (`IncrementalWrite`).
 """
 
@@ -46,15 +46,16 @@ from quorate.node.versions.write_rules import Rules
 _ACTIONS: Final = (ASSIGN, ADD, RESCORE, REMOVE, REMOVE_SEEN, WITHDRAW)
 _REMOVALS: Final = (REMOVE, REMOVE_SEEN, WITHDRAW)
 _SORTED_PER_STEP: Final = 4_096
-_MARKS_PER_CHUNK: Final = 2_048
-"""Each step copies all marks. So with many of them, it takes several chunks of members."""
+_RESETS_PER_CHUNK: Final = 2_048
+"""Each step copies all observed resets of the record. So it takes one more chunk of members for every so many of
+them."""
 
 Steps = Iterator[list[bytes]]
-"""Each step yields the roots that the next one needs."""
+"""Each step yields the roots of the trees that the next step needs."""
 
 
 def rehearsing(pages: PageSet, record: Record | None, rehearsal: IncrementalWrite, rules: Rules, fanout: int) -> Steps:
-    """The steps that finish `rehearsal`, unless the write cannot be divided. They may raise `PagesMissing`."""
+    """The steps that compute `rehearsal`, unless the write cannot be divided. They may raise `PagesMissing`."""
     if not fanout:
         return
     roots = [] if record is None else layout.roots_of(record.elements)
@@ -69,12 +70,12 @@ def rehearsing(pages: PageSet, record: Record | None, rehearsal: IncrementalWrit
         try:
             replies, written = order.postponing(partial(_written, pages, record, changes, rehearsal, rules, fanout))
         except CallerError as error:
-            # Removals may have brought another type to light, which one step would not have met.
+            # Earlier steps may have uncovered another type, which an undivided write would not have seen.
             rehearsal.outcomes = None if result is not None and isinstance(error, WrongType) else error
             return
         for place, outcome in zip(places, replies, strict=True):
             outcomes[place] = outcome
-        if written is not None:  # With the old clock, the next step gets the same dot.
+        if written is not None:  # Keep the old clock, so that the next step gets the same dot.
             result, clock = written, join(clock, written.clock)
             record = Record(base_clock, written.siblings, written.elements)
         yield [] if record is None else layout.roots_of(record.elements)
@@ -85,9 +86,9 @@ def rehearsing(pages: PageSet, record: Record | None, rehearsal: IncrementalWrit
 
 
 def adapts(pages: PageSet, rehearsal: IncrementalWrite, record: Record | None, rules: Rules, fanout: int) -> bool:
-    """Make a finished rehearsal build on `record`, which has merged other writes since. They are concurrent with it.
+    """Rebase a finished incremental write onto `record`, which has merged concurrent writes since.
 
-    False: they have changed too much, have taken its dot, or have ended the collection that it continues.
+    Returns False if those have changed too much, have used its dot, or have replaced the collection that it continues.
     """
     base, actor = rehearsal.base or Record({}, []), rehearsal.event[0]
     if record is None or rehearsal.outcomes is None or not descends(record.clock, base.clock):
@@ -109,8 +110,8 @@ def adapts(pages: PageSet, rehearsal: IncrementalWrite, record: Record | None, r
 
 
 def _next_places(chunks: Iterator[list[int]], record: Record | None) -> list[int]:
-    marks = 0 if record is None else len(reset_elements(record.elements))
-    return [place for chunk in islice(chunks, 1 + marks // _MARKS_PER_CHUNK) for place in chunk]
+    resets = 0 if record is None else len(reset_elements(record.elements))
+    return [place for chunk in islice(chunks, 1 + resets // _RESETS_PER_CHUNK) for place in chunk]
 
 
 def _written(
@@ -121,7 +122,7 @@ def _written(
     rules: Rules,
     fanout: int,
 ) -> tuple[list[Outcome], Record | None]:
-    """The outcomes of one step, and the record if it has changed."""
+    """Run one step. Returns its outcomes, and the new record if anything has changed."""
     write = RecordWrite(pages, record, changes, rehearsal.event, rules, fanout)
     outcomes = write.elements.apply(changes)
     result = write.result() if write.elements.changed else None
@@ -143,10 +144,10 @@ def _with_order(order: LongEdit, record: Record) -> Generator[list[bytes], None,
 def _divided(
     changes: tuple[Change, ...], size: int, roots: list[bytes]
 ) -> Generator[list[bytes], None, Iterator[list[int]] | None]:
-    """The places of the changes of each step. None: their order matters too much.
+    """Divide `changes` into chunks of indexes, one for each step. Returns None if their order must be kept.
 
-    Members go in the order of their names, so each page is rewritten about once. Removals go last, because a key that
-    is empty in between loses its lifetime.
+    Members are sorted by name, so that each page is rewritten about once. Removals come last, because a key that
+    becomes empty in between loses its TTL.
     """
     begin = int(changes[0].action == CLEAR or changes[0] == ONLY_IF_ABSENT or continued_time(changes[0]) >= 0)
     end = len(changes) - (changes[-1].name == EXPIRY)

@@ -1,20 +1,19 @@
-"""Marks (`node.crdt.sums`) that are too many for the record.
+"""*Reset trees*: observed resets (`node.crdt.sums`) that are too many to store in the record.
 
-A reset or a new lifetime has seen exactly the sums in the collection's tree. So it keeps that tree in place of their
-marks, which costs the same for any size. A write that removes single members adds their sums to a tree of its actor.
+A reset or a new TTL has seen exactly the counter shards in the collection's tree. So it keeps that tree in place of one
+observed reset per shard, at constant cost. A write that removes single members adds their shards to a tree of its
+actor. A record with reset trees is paged, however small its collection is.
 
-Only merges read these trees. If one copy lacks a tree, its sums that the other copy has not seen get their marks from
-it (`node.crdt.shard_resets`). So in every record, all sums have the marks of all its trees.
+Only merges read these trees. If one copy lacks a tree, its shards that the other copy has not seen get their resets
+from that tree (`node.crdt.shard_resets`). So in every record, all shards reflect all of its trees.
 
-A tree of checkpoints merges like any element, and the next one of its generation replaces it. A tree of resets must not
+A tree of checkpoints merges like any element, and the next one in its key epoch replaces it. A tree of resets must not
 be lost to a put that covers its dot without holding it, and no context can carry it. So it survives every merge, unless
-its actor has extended it, or it is older than the *floor*. The write that drops trees raises the floor, which is
-stored as a mark of no run. Tombstone collection needs no floor: it proves that the trees are unused (`collected`).
+its actor has extended it, or it is older than the *floor*. A write that drops trees raises the floor, which is stored
+as an observed reset of no shard. Tombstone collection needs no floor, because it proves that the trees are unused.
 
-A record with such trees is paged, however small its collection is.
-
-Rejected: readers look up the marks (ranks and scores would need a pass over the collection); a merge adds the marks to
-the record (a partition can continue any number of runs); a mark in each member's row (DEL would rewrite every page).
+Rejected: readers look up the resets (ranks and scores would need a pass over the collection); a merge adds them to the
+record (a partition can continue any number of shards); a reset in each member's row (DEL would rewrite every page).
 """
 
 from __future__ import annotations
@@ -43,16 +42,18 @@ from quorate.node.pages.page_set import PageSet
 from quorate.storage.element_types import Element, Elements, ObservedReset, ResetTree, Sum
 
 MANY_TREES: Final = 64
-"""A key that has so many gets further marks in its record, until that has four times `marks_max`."""
+"""A key with this many trees stores further resets in its record, up to four times `marks_max`."""
 TREES_MAX: Final = 256
-"""A write that would keep another collection is refused. Merges and removals of single members may add more."""
+"""A write that would keep more trees than this is refused. Merges and removals of single members may exceed it."""
 LARGE_TREES_KEPT_MS: Final = 3_600_000
-"""The time in which all replicas have merged even very different copies."""
+"""The time within which all replicas have merged even very different copies."""
 _CATCH_UP_MS: Final = 600_000
-"""The time that a replica gets after its return, before a key with many trees drops those that it may have missed."""
+"""The time that a returning replica gets to catch up, before a key with many trees drops those that it may have
+missed."""
 
 _PREFIX: Final = OBSERVED_RESET + b"\xff" * 8
-"""Sorts after the names of all other marks. The type, the purpose and the counter of the first event follow."""
+"""The name of a reset tree is this prefix, the type, the purpose and a counter. It sorts after all other observed
+resets."""
 _CHECKPOINTS: Final = b"c"
 _RESETS: Final = b"r"
 _REMOVALS: Final = b"m"
@@ -64,17 +65,17 @@ _TOO_MANY_TREES: Final = (
 
 
 def marks_max(fanout: int) -> int:
-    """More marks than this go into a tree: 255, unless a test has chosen small pages."""
+    """The most observed resets that one write stores in the record instead of a tree: 255 at the default fanout."""
     return (fanout * fanout - 1) // 4
 
 
 def trees_in(elements: Elements) -> Elements:
-    """The elements that stand for trees of marks."""
-    marks = reset_elements(elements)
-    end = len(marks)
-    while end and type(marks[end - 1].value) is ResetTree:
+    """The elements that refer to reset trees."""
+    resets = reset_elements(elements)
+    end = len(resets)
+    while end and type(resets[end - 1].value) is ResetTree:
         end -= 1
-    return marks[end:]
+    return resets[end:]
 
 
 def without_trees(elements: Elements) -> Elements:
@@ -86,43 +87,43 @@ def without_trees(elements: Elements) -> Elements:
 
 
 def is_kept_as_marks(top: Element, count: int, held: Elements, elements: Elements) -> bool:
-    """True if a write that needs `count` marks for the tree `top` keeps it, beside the trees that are `held`.
+    """True if a write that needs `count` observed resets for the tree `top` keeps that tree instead.
 
-    `elements`: those of the record.
+    `held` are the record's reset trees, and `elements` all its elements.
     """
     few = marks_max(paged_in(top).fanout)
     return count > few and (len(held) < MANY_TREES or count + len(observed_resets_in(elements)) > 4 * few)
 
 
 def require_room_for_trees(before: int, after: int) -> None:
-    """Raise `CallerError` if a write must not raise the number of a key's trees that far."""
+    """Raise `CallerError` if a write would raise a key's number of reset trees above the limit."""
     if after > max(before, TREES_MAX):
         raise CallerError(_TOO_MANY_TREES)
 
 
 def kept_as_marks(top: Element, seen: VersionVector, dot: Dot, time: int, reset: bool) -> Element:
-    """The marks of the event `dot` for those sums below `top` that `seen` covers."""
+    """The reset tree by which the write `dot` resets (or checkpoints) the shards below `top` that `seen` covers."""
     name = _name(top.name, _RESETS, dot[1]) if reset else _name(top.name, _CHECKPOINTS, 0)
     return Element(name, *dot, time, ResetTree(replace(paged_in(top), order=b""), tuple(sorted(seen.items())), reset))
 
 
 def of_other_copies(copies: Iterable[Record], dot: Dot, time: int) -> Elements:
-    """The marks of the put `dot` for all sums in the trees of other nodes' `copies`."""
+    """The reset trees by which the put `dot` resets all shards in other nodes' `copies`."""
     found: dict[bytes, Element] = {}
     for copy in copies:
         for top in copy.elements:
             paged = paged_in(top)
             seen = {actor: copy.clock.get(actor, 0) for actor, _, _ in paged.writers}
-            # One put may get several trees of a type, so its counter cannot name them.
+            # One put may get several trees of a type, so a hash names them instead of its counter.
             name = _name(top.name, _RESETS, xxh3_64_intdigest(paged.root + repr(seen).encode()))
             found[name] = replace(kept_as_marks(top, seen, dot, time, True), name=name)
     return _ordered(found.values())
 
 
 def with_new(held: Elements, new: Iterable[Element], since: int) -> Elements:
-    """`new` trees have seen the whole collection, so they replace its checkpoints from the HLC time `since` on.
+    """The reset trees `held` plus the `new` ones. Raises `CallerError` for too many.
 
-    Raises `CallerError`.
+    New trees have seen the whole collection, so they replace its checkpoints from the HLC time `since` on.
     """
     new = list(new)
     replaced = [_name(_kind(element), _CHECKPOINTS, 0) for element in new]
@@ -132,37 +133,37 @@ def with_new(held: Elements, new: Iterable[Element], since: int) -> Elements:
 
 
 def with_removals(
-    pages: PageSet, held: Elements, marks: list[ObservedReset], dot: Dot, time: int, fanout: int
+    pages: PageSet, held: Elements, resets: list[ObservedReset], dot: Dot, time: int, fanout: int
 ) -> Elements:
-    """`held`, with these resets of members of one type in a tree of the actor."""
-    kind = marks[0].name[:1]
+    """The reset trees `held`, with these observed resets added to a tree of the writing actor. All are of one type."""
+    kind = resets[0].name[:1]
     own = [
         element for element in held if element.actor == dot[0] and element.name.startswith(_PREFIX + kind + _REMOVALS)
     ]
     is_full = len(held) >= MANY_TREES
-    # A tree that grew for ever could never be dropped.
+    # Start a new tree now and then, because one that kept growing could never be dropped.
     last = own[-1] if own and (is_full or _tree_in(own[-1]).tree.size_bytes < ELEMENTS_BYTES_MAX) else None
     top, seen = (None, {}) if last is None else (_top(last), dict(_tree_in(last).seen))
-    before = {} if top is None else layout.named(pages, top, sorted({mark.name for mark in marks}))
+    before = {} if top is None else layout.named(pages, top, sorted({mark.name for mark in resets}))
     after = dict(before)
-    for mark in marks:
+    for mark in resets:
         element = Element(mark.name, mark.actor, mark.counter, mark.time, Sum(mark.run, mark.amount))
         elements = after.get(mark.name, ())
         if all(shard_of(one) != shard_of(element) or one.counter < element.counter for one in elements):
             after[mark.name] = _ordered([*[one for one in elements if shard_of(one) != shard_of(element)], element])
         seen[mark.actor] = max(mark.counter, seen.get(mark.actor, 0))
-    # The edits of the order by score are never made.
+    # A reset tree needs no order by score, so those edits are never applied.
     top = LongEdit(pages, None, fanout).postponing(lambda: layout.changed(pages, top, before, after, fanout))
-    assert top is not None, "it has the new marks"
+    assert top is not None, "it has the new resets"
     name = _name(kind, _REMOVALS, dot[1]) if last is None else last.name
     tree = replace(kept_as_marks(top, seen, dot, time, True), name=name)
     return _ordered([*[element for element in held if element is not last], tree])
 
 
 def without_old(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[Elements, list[ObservedReset]]:
-    """The trees that a write keeps, and the new floor if it drops any.
+    """The reset trees that a write keeps, and the new floor if it drops any.
 
-    `in_touch_ms`: for how long all replicas have been reachable. None: one may be cut off, and continue any run.
+    `in_touch_ms` is how long all replicas have been reachable. With None, one may be cut off and continue any shard.
     """
     if in_touch_ms is None:
         return held, []
@@ -178,17 +179,17 @@ def without_old(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[E
         count, size_bytes, floor = count - 1, size_bytes - _tree_in(element).tree.size_bytes, element.time
     if not floor:
         return held, []
-    # As a checkpoint that never expires, it counts for no reader.
+    # The floor has the form of a checkpoint that never expires, so readers ignore it.
     return tuple([element for element in held if element.time > floor]), [
         ObservedReset(b"", ACTOR_MAX, 0, floor, COUNT_MAX, 0, False)
     ]
 
 
 def collected(elements: Elements, horizon_ms: int) -> Elements:
-    """`elements` without the trees from before `horizon_ms` that no merge needs, if all copies of the key are equal.
+    """`elements` without the unneeded reset trees from before `horizon_ms`. The same object if none is dropped.
 
-    No copy then holds a run that a reset has removed, so none can continue it. Checkpoints stay with their collection.
-    A tree that returns from a replica which has missed this marks nothing. The same object if no tree goes.
+    All copies of the key must be equal. Then none holds a shard that a reset has removed, so none can continue it, and
+    a tree that returns from a lagging replica has no effect. Checkpoints stay with their collection.
     """
     if not layout.are_paged(elements):
         return elements
@@ -202,7 +203,7 @@ def collected(elements: Elements, horizon_ms: int) -> Elements:
 
 
 def synced_trees(left: Record, right: Record, elements: Elements) -> Elements:
-    """The trees of the merge of two records. `elements`: its other marks."""
+    """The reset trees that survive a merge of two records. `elements` are the merged record's other observed resets."""
     mine, theirs = trees_in(left.elements), trees_in(right.elements)
     if mine == theirs:
         return mine
@@ -218,7 +219,8 @@ def synced_trees(left: Record, right: Record, elements: Elements) -> Elements:
 
 
 def marked(pages: PageSet, members: Named, trees: Elements, known: VersionVector) -> Named:
-    """Those `members` that get marks from `trees`, with them. A copy with these trees has the clock `known`."""
+    """The `members` to which the reset `trees` apply, with the resets applied. `known` is the clock of the trees'
+    record."""
     result: Named = {}
     for element in trees:
         tree, kind = _tree_in(element), _kind(element)
@@ -234,7 +236,8 @@ def marked(pages: PageSet, members: Named, trees: Elements, known: VersionVector
 
 
 def paired_roots(before: Elements, now: Elements) -> list[tuple[bytes, bytes, bytes]] | None:
-    """The type of each tree, with its roots before and now. None: `now` are not just later versions of `before`."""
+    """For each reset tree, its type and its roots `before` and `now`. None unless both are versions of the same
+    trees."""
     if [_series(element) for element in before] != [_series(element) for element in now]:
         return None
     return [
@@ -243,19 +246,19 @@ def paired_roots(before: Elements, now: Elements) -> list[tuple[bytes, bytes, by
 
 
 def first_removed(trees: Elements, kind: bytes) -> bytes:
-    """The root of the first collection of this type that a reset has kept; empty: there is none."""
+    """The root of the oldest collection of this type that a reset has kept, or b"" if there is none."""
     resets = [element for element in trees if element.name.startswith(_PREFIX + kind + _RESETS)]
     return _tree_in(min(resets, key=lambda element: element.time)).tree.root if resets else b""
 
 
 def has_ended(mark: ObservedReset, values: Elements) -> bool:
-    """True if the run of `mark` is not among `values`."""
+    """True if the counter shard that `mark` refers to is not among `values`."""
     runs = [shard_of(element) for element in elements_of(values, mark.name) if as_resettable(element.value) is not None]
     return (mark.name, mark.actor, mark.run) not in runs
 
 
 def _continues(elements: Elements, seen: VersionVector, known: VersionVector) -> bool:
-    """True if an element that `known` lacks is a sum whose run began within `seen`."""
+    """True if one of `elements` is a shard that began within `seen`, and has increments that `known` lacks."""
     for element in elements:
         if element.actor in seen and known.get(element.actor, 0) < element.counter:
             value = as_resettable(element.value)
@@ -281,7 +284,7 @@ def _version(element: Element) -> tuple[int, int, bytes]:
 
 
 def _tree_in(element: Element) -> ResetTree:
-    assert isinstance(element.value, ResetTree), "the cell stands for a tree of marks"
+    assert isinstance(element.value, ResetTree), "the element stands for a reset tree"
     return element.value
 
 

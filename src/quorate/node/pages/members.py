@@ -1,6 +1,6 @@
 """A collection as commands read it: by name and by position, whether it is paged or not.
 
-Names include the byte of their type. Concurrent writes may have left several elements for one member.
+Names include the byte of their type. After concurrent writes, one member may have several elements.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _CHUNK_MEMBERS_MAX: Final = 4_096
 _CHUNK_BYTES: Final = 1 << 20
 TOO_MUCH: Final = f"a command reads at most {COLLECTION_READ_BYTES_MAX} bytes of collections; scan, or read a range"
 ONE_VALUE_BYTES_MAX: Final = ELEMENTS_BYTES_MAX + layout.SCORE_BYTES * ELEMENTS_MAX
-"""As much as an unpaged collection can hold, whose limit does not count scores."""
+"""The most that an unpaged collection can hold. Its own limit does not count scores."""
 TOO_LARGE_FOR_ONE_VALUE: Final = (
     f"a collection of more than {ELEMENTS_MAX} members or {ONE_VALUE_BYTES_MAX} bytes cannot be read, copied or"
     " renamed as one value; scan it, or use `quorate export`"
@@ -36,11 +36,11 @@ TOO_LARGE_FOR_ONE_VALUE: Final = (
 
 
 class Members:
-    """Those whose elements are all in memory."""
+    """The members of a collection whose elements are all in memory."""
 
     def __init__(self, elements: Elements = ()) -> None:
         self.elements = elements
-        """Empty if they are paged."""
+        """All elements, in order. Empty in `PagedMembers`."""
         self._starts: Sequence[int] | None = None
 
     def __len__(self) -> int:
@@ -56,27 +56,28 @@ class Members:
         return [elements_of(self.elements, name) for name in names]
 
     def index(self, name: bytes) -> int:
-        """How many members have a smaller name."""
+        """The number of members whose names sort before `name`."""
         return bisect_left(self._member_starts(), bisect_left(self.elements, name, key=_name))
 
     def slice(self, begin: int, end: int) -> Elements:
-        """The elements of the members with 0 ≤ begin ≤ index < end."""
+        """The elements of the members at the positions 0 ≤ begin ≤ position < end."""
         starts = self._member_starts()
         return self.elements[starts[min(begin, len(starts) - 1)] : starts[min(max(begin, end), len(starts) - 1)]]
 
     def between(self, low: bytes, high: bytes, limit: int = -1, reverse: bool = False) -> Elements:
-        """The elements of the first `limit` members with low ≤ name < high, or of the last ones, the last first."""
+        """The elements of the first `limit` members (-1: all) with low ≤ name < high. With `reverse`, from the end
+        backwards."""
         begin, end = self.index(low), self.index(high)
         if 0 <= limit < end - begin:
             begin, end = (end - limit, end) if reverse else (begin, begin + limit)
         return self.slice(begin, end)[:: -1 if reverse else 1]
 
     def chunk_members(self) -> int:
-        """How many members to read in one turn of the event loop."""
+        """How many members to read in one iteration of the event loop."""
         return max(_CHUNK_MEMBERS_MAX, len(self.elements))
 
     def each(self, reverse: bool = False) -> Iterator[Element]:
-        """All elements. Pages are read only as far as the caller goes."""
+        """Iterate over all elements. Pages are read only as they are reached."""
         count, done, size = len(self), 0, _CHUNK_MEMBERS_MIN
         while done < count:
             size = min(size, self.chunk_members(), count - done)
@@ -84,7 +85,7 @@ class Members:
             done, size = done + size, 2 * size
 
     def _member_starts(self) -> Sequence[int]:
-        """Where the elements of each member begin, and where the last end."""
+        """The index of each member's first element, followed by the number of elements."""
         if self._starts is None:
             elements = self.elements
             if (
@@ -100,27 +101,28 @@ class Members:
 
 
 class PagedMembers(Members):
-    """Every method may raise `PagesMissing`."""
+    """The members of a paged collection. Every method may raise `PagesMissing`."""
 
     def __init__(self, pages: PageSet, collection: Collection) -> None:
         super().__init__()
         self.pages = pages
         self._top = collection.elements[0]
         self._hidden_before = collection.hidden_before
-        self._marks = {(mark.name, mark.actor, mark.run): mark for mark in collection.marks}
+        self._resets = {(mark.name, mark.actor, mark.run): mark for mark in collection.marks}
         self._shown: Paged | None = None
 
     @property
     def shown(self) -> Paged:
-        """The trees of what readers see. Nearly always they are the stored ones."""
+        """The trees that readers see: without expired members, and with resets applied. Usually they are the stored
+        trees."""
         if self._shown is None:
             pages, stored = self.pages, paged_in(self._top)
             top: Element | None = self._top
             if self._hidden_before:
                 top = selected(pages, self._top, Selection(self._hidden_before))
-            if top is not None and self._marks:
-                before = layout.named(pages, top, sorted({run[0] for run in self._marks}))
-                after = {name: without_reset_increments(elements, self._marks) for name, elements in before.items()}
+            if top is not None and self._resets:
+                before = layout.named(pages, top, sorted({run[0] for run in self._resets}))
+                after = {name: without_reset_increments(elements, self._resets) for name, elements in before.items()}
                 top = layout.changed(pages, top, before, after, stored.fanout)
             self._shown = Paged(tree.EMPTY, tree.EMPTY, 0, 0, 0, (), stored.fanout) if top is None else paged_in(top)
         return self._shown
@@ -141,7 +143,7 @@ class PagedMembers(Members):
 
     def _live(self, row: Row | None) -> Elements:
         elements = () if row is None else elements_in(row)
-        return without_reset_increments(without_expired(elements, self._hidden_before), self._marks)
+        return without_reset_increments(without_expired(elements, self._hidden_before), self._resets)
 
     def index(self, name: bytes) -> int:
         return tree.index(self.pages, self.shown.root, name)
@@ -156,7 +158,7 @@ class PagedMembers(Members):
 
 
 def bounded(rows: Iterator[Row]) -> Iterator[Row]:
-    """Raises `CallerError` when they become too many for one command."""
+    """Pass `rows` through, but raise `CallerError` once they exceed what one command may read."""
     size_bytes = 0
     for row in rows:
         size_bytes += len(row[0]) + len(row[1])

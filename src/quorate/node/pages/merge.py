@@ -1,7 +1,7 @@
-"""`sync` for records that may be paged. It reads only the pages in which they differ.
+"""Merges records that may be paged. Only the pages in which they differ are read.
 
-A merge of very different copies takes many steps, and both copies may change meanwhile. The next merge then starts
-from the result (`Merge`), and looks only at the members that have changed.
+A merge of very different copies takes many steps, during which both may change. The next merge then starts from the
+result (`Merge`), and looks only at the members that have changed since.
 """
 
 from __future__ import annotations
@@ -22,23 +22,23 @@ from quorate.node.versions.contexts import context_of
 from quorate.storage.element_types import Element, Elements
 
 SHORT_MERGE_STEPS: Final = 2
-"""A merge with more must not run in one turn of the event loop."""
+"""A merge with more steps than this must not run in one iteration of the event loop."""
 
 Trees = dict[bytes, Element]
-"""Type → the element that stands for its tree."""
+"""Maps the byte of a type to the top of its tree."""
 _Changes = Iterator[tuple[Named, Named]]
-"""For each step, the elements before and after."""
+"""For each step of a merge, the elements before and after it."""
 
 
 class _Side(NamedTuple):
     clock: VersionVector
     trees: Trees
-    new_marks: Elements = ()
-    """The trees of marks that this side gets from the other."""
+    new_resets: Elements = ()
+    """The reset trees that this side lacks, and gets from the other."""
 
     @property
     def roots(self) -> list[bytes]:
-        return [*_roots([self.trees]), *layout.roots_of(self.new_marks)]
+        return [*_roots([self.trees]), *layout.roots_of(self.new_resets)]
 
     def root(self, kind: bytes) -> bytes:
         return paged_in(self.trees[kind]).root if kind in self.trees else tree.EMPTY
@@ -48,7 +48,7 @@ class _Side(NamedTuple):
 
 
 class Merge(NamedTuple):
-    """A finished merge."""
+    """A finished merge, with its inputs, on which the next merge can build."""
 
     record: Record
     sides: tuple[_Side, _Side]
@@ -56,14 +56,15 @@ class Merge(NamedTuple):
 
     @property
     def roots(self) -> list[bytes]:
-        """Of all trees that a later merge needs."""
+        """The roots of all trees that a later merge needs."""
         return [*_roots([self.trees]), *self.sides[0].roots, *self.sides[1].roots]
 
 
 def synced(pages: PageSet, left: Record, right: Record, earlier: Merge | None = None) -> Record:
-    """The very object `left`, or else `right`, if the result equals it. Raises `PagesMissing`.
+    """Merge two records in one go. If the result equals `left` or `right`, that object is returned. Raises
+    `PagesMissing`.
 
-    Copies with the same elements must end with the same bytes, so the result is paged if either side is.
+    The result is paged if either side is, so that copies with the same elements end up with the same bytes.
     """
     if not is_paged(left) and not is_paged(right):
         return sync(left, right)
@@ -77,7 +78,8 @@ def synced(pages: PageSet, left: Record, right: Record, earlier: Merge | None = 
 
 
 def caught_up(pages: PageSet, record: Record, result: Record, base: Record, fanout: int) -> Record | None:
-    """`synced` of two records that follow `base`. It costs only what `record` has changed. None: that is too much."""
+    """Merge two successors of `base`, at the cost of only what `record` has changed. None if that is too much for one
+    step."""
     if not is_paged(record) and not is_paged(result):
         return sync(record, result)
     old, new = _head_and_sides(pages, base, result, fanout)[2]
@@ -92,7 +94,8 @@ def caught_up(pages: PageSet, record: Record, result: Record, base: Record, fano
 
 
 def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) -> Generator[list[bytes], None, Merge]:
-    """The steps of `synced`, if a side is paged. Each yields the roots that the next one needs."""
+    """The steps that merge two records, of which at least one is paged. Each yields the roots that the next one
+    needs."""
     fanout = min([layout.fanout_of(side) for side in (left, right) if is_paged(side)])
     head, (left_elements, right_elements), sides = _head_and_sides(pages, left, right, fanout)
     mine, theirs = sides[0].trees, sides[1].trees
@@ -100,7 +103,7 @@ def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) 
     earlier = _if_valid(earlier, sides, fanout)
     trees: Trees = {}
     for kind in sorted({*mine, *theirs}):
-        # The later side usually lacks little, so its tree is the one to edit.
+        # Edit the tree of the later side, which usually lacks little.
         base, other = sides[::-1] if context_of(left).time < context_of(right).time else sides
         top, changes = _plan(pages, kind, base, other, fanout, earlier, sides)
         edit = LongEdit(pages, top, fanout)
@@ -121,7 +124,7 @@ def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) 
 def _head_and_sides(
     pages: PageSet, left: Record, right: Record, fanout: int
 ) -> tuple[Record, tuple[Elements, Elements], tuple[_Side, _Side]]:
-    """The merge of the elements that are never paged, those elements of each side, and the sides."""
+    """The merged record without its members, each side's elements that are never paged, and each side's trees."""
     (left_elements, mine), (right_elements, theirs) = [
         layout.split(pages, side.elements, fanout) for side in (left, right)
     ]
@@ -129,11 +132,11 @@ def _head_and_sides(
         Record(left.clock, left.siblings, mark_trees.without_trees(left_elements)),
         Record(right.clock, right.siblings, mark_trees.without_trees(right_elements)),
     )
-    marks = mark_trees.synced_trees(left, right, head.elements)
-    if marks:
-        head = Record(head.clock, head.siblings, layout.joined(head.elements, marks))
+    resets = mark_trees.synced_trees(left, right, head.elements)
+    if resets:
+        head = Record(head.clock, head.siblings, layout.joined(head.elements, resets))
     new = [
-        tuple([element for element in marks if element not in mark_trees.trees_in(own)])
+        tuple([element for element in resets if element not in mark_trees.trees_in(own)])
         for own in (left_elements, right_elements)
     ]
     return head, (left_elements, right_elements), (_Side(left.clock, mine, new[0]), _Side(right.clock, theirs, new[1]))
@@ -144,9 +147,10 @@ def _roots(several: Iterable[Trees]) -> list[bytes]:
 
 
 def _if_valid(earlier: Merge | None, sides: tuple[_Side, _Side], fanout: int) -> Merge | None:
-    """`earlier`, with its sides in the order of `sides`, if its result stands for members that have not changed.
+    """`earlier`, with its sides in the order of `sides`, if its result is still right for unchanged members. Otherwise
+    None.
 
-    That is so if each side knows as much as before of the events that the other one had, and lacks the same marks.
+    That holds if each side has learned nothing new about the writes that the other had, and lacks the same reset trees.
     """
     if earlier is None or any(paged_in(top).fanout != fanout for top in earlier.trees.values()):
         return None
@@ -155,15 +159,15 @@ def _if_valid(earlier: Merge | None, sides: tuple[_Side, _Side], fanout: int) ->
             min(now.clock.get(actor, 0), counter) == min(before.clock.get(actor, 0), counter)
             for now, before, opposite in ((sides[0], one, other), (sides[1], other, one))
             for actor, counter in opposite.clock.items()
-        ) and None not in _pairs_of_marks((one, other), sides):
+        ) and None not in _pairs_of_resets((one, other), sides):
             return earlier._replace(sides=(one, other))
     return None
 
 
-def _pairs_of_marks(
+def _pairs_of_resets(
     before: tuple[_Side, _Side], now: tuple[_Side, _Side]
 ) -> list[list[tuple[bytes, bytes, bytes]] | None]:
-    return [mark_trees.paired_roots(old.new_marks, new.new_marks) for old, new in zip(before, now, strict=True)]
+    return [mark_trees.paired_roots(old.new_resets, new.new_resets) for old, new in zip(before, now, strict=True)]
 
 
 def _plan(
@@ -175,18 +179,20 @@ def _plan(
     earlier: Merge | None,
     sides: tuple[_Side, _Side],
 ) -> tuple[Element | None, _Changes]:
-    """The tree to begin with, and its changes."""
+    """The tree that the merge of one type starts from, and the changes to apply to it."""
     for one, rest in ((base, other), (other, base)):
-        # One side was deleted, replaced or is new: no page has to be read.
+        # One side was deleted, was replaced or is new, so no page needs to be read.
         if _knows_all(one, rest, kind) and _knows_none(rest, one, kind):
             return one.trees.get(kind), iter(())
     if earlier is not None:
         roots = [(old.root(kind), now.root(kind)) for old, now in zip(earlier.sides, sides, strict=True)]
-        roots += [one[1:] for marks in _pairs_of_marks(earlier.sides, sides) for one in marks or () if one[0] == kind]
+        roots += [
+            one[1:] for resets in _pairs_of_resets(earlier.sides, sides) for one in resets or () if one[0] == kind
+        ]
         return earlier.trees.get(kind), _merged_again(pages, kind, earlier.trees, roots, sides, fanout)
     for one, rest in ((base, other), (other, base)):
-        # The other side has removed this tree. So only what has changed in it since can stay.
-        removed = mark_trees.first_removed(one.new_marks, kind)
+        # The other side has removed this tree, so only what has changed in it since can survive.
+        removed = mark_trees.first_removed(one.new_resets, kind)
         if removed and one.members(kind) > 2 * rest.members(kind):
             roots = [(removed, one.root(kind)), (tree.EMPTY, rest.root(kind))]
             return None, _merged_again(pages, kind, {}, roots, sides, fanout)
@@ -205,7 +211,8 @@ def _knows_all(side: _Side, owner: _Side, kind: bytes) -> bool:
 
 
 def _knows_none(side: _Side, owner: _Side, kind: bytes) -> bool:
-    """True if it has seen none of them. All elements of a builder are from its last event (`adoption`)."""
+    """True if `side` has seen no element in the tree of `owner`. A builder's elements all have its last dot
+    (`adoption`)."""
     writers = paged_in(owner.trees[kind]).writers if kind in owner.trees else ()
     return all(side.clock.get(actor, 0) < (owner.clock[actor] if is_builder(actor) else 1) for actor, _, _ in writers)
 
@@ -219,7 +226,7 @@ def _differences(pages: PageSet, kind: bytes, base: _Side, other: _Side, fanout:
             held, offered = elements_in(mine) if mine else (), elements_in(theirs) if theirs else ()
             name = (held or offered)[0].name
             before[name], after[name] = held, _standing(held, base.clock, offered, other.clock)
-        yield before, _with_marks(pages, after, base, other)
+        yield before, _with_resets(pages, after, base, other)
 
 
 def _merged_again(
@@ -230,7 +237,7 @@ def _merged_again(
     sides: tuple[_Side, _Side],
     fanout: int,
 ) -> _Changes:
-    """The changes of `result`, which is right for all members in which no pair of `roots` differs."""
+    """The changes that bring `result` up to date. Only members in which a pair of `roots` differs can need any."""
     left, right = sides
     done: set[bytes] = set()
     for old, now in roots:
@@ -245,13 +252,13 @@ def _merged_again(
             after = {
                 name: _standing(mine.get(name, ()), left.clock, theirs.get(name, ()), right.clock) for name in names
             }
-            yield {name: before.get(name, ()) for name in names}, _with_marks(pages, after, left, right)
+            yield {name: before.get(name, ()) for name in names}, _with_resets(pages, after, left, right)
 
 
-def _with_marks(pages: PageSet, merged: Named, one: _Side, other: _Side) -> Named:
-    """`merged`, in which the sums that only one side has get the marks that only the other has."""
-    merged.update(mark_trees.marked(pages, merged, one.new_marks, other.clock))
-    merged.update(mark_trees.marked(pages, merged, other.new_marks, one.clock))
+def _with_resets(pages: PageSet, merged: Named, one: _Side, other: _Side) -> Named:
+    """`merged`, after applying each side's reset trees to the shards that only the other side has."""
+    merged.update(mark_trees.marked(pages, merged, one.new_resets, other.clock))
+    merged.update(mark_trees.marked(pages, merged, other.new_resets, one.clock))
     return merged
 
 

@@ -24,14 +24,14 @@ PageIds = Annotated[list[PageId], Meta(max_length=PAGES_ASKED_MAX)]
 
 
 class PagesPush(PeerMessage, frozen=True, tag=70):
-    """The new pages of a record that follows, children first (`node.pages.replica.transfer`). Not answered."""
+    """Sends the new pages of a record ahead of the record, children first. There is no reply."""
 
     key: StorageKey
     sources: Annotated[list[PageId], Meta(max_length=PAGES_PUSHED_MAX)]
-    """The roots of the trees that have all other pages of the record."""
+    """The roots of the existing trees that contain all other pages of the record."""
     pages: Annotated[list[Body], Meta(max_length=PAGES_PUSHED_MAX)]
     entry: Annotated[bytes, Meta(max_length=PAGE_ENTRY_BYTES_MAX)] = b""
-    """Their patches, in place of `pages` (`node.pages.page_log`)."""
+    """A log entry with patches for the new pages, sent instead of `pages` (`node.pages.page_log`)."""
 
     checks_key = True
 
@@ -40,20 +40,20 @@ class PagesPush(PeerMessage, frozen=True, tag=70):
 
 
 class PagesOffer(PeerMessage, frozen=True, tag=73):
-    """Fetch and keep the trees that the sender is building for a write. The answer is a `WriteReply`."""
+    """Asks a replica to fetch and keep the trees that the sender is building for a write."""
 
     id: Count
     key: StorageKey
     roots: PageIds
     holder: Annotated[int, Meta(ge=1)]
-    """Names the build. Its earlier trees are not needed any more."""
+    """Identifies the build. These roots replace those that it has offered before."""
 
     replies = (WriteReply,)
     checks_key = True
 
 
 class PagesReply(PeerReply, frozen=True, tag=72):
-    """Those of the pages that the sender has, and that fit into one reply."""
+    """The requested pages that the sender has, as many as fit into one reply."""
 
     pages: Annotated[list[Body], Meta(max_length=PAGES_ASKED_MAX)]
 
@@ -63,9 +63,9 @@ class PagesAsk(PeerMessage, frozen=True, tag=71):
     key: StorageKey
     pages: PageIds
     roots: PageIds
-    """Of the trees that are being read: the receiver keeps them for a while."""
+    """The roots of the trees that are being read. The receiver protects them from garbage collection for a while."""
     ends: bool
-    """Also send the first and the last page of each level below."""
+    """If true, also send the first and the last page of each level below the requested ones."""
 
     replies = (PagesReply,)
     checks_key = True

@@ -1,29 +1,29 @@
-"""Errors after which an operation on pages can be repeated. A compiled module could not define them."""
+"""Errors after which an operation on pages can be repeated. They are apart because compiled modules cannot define
+them."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import Any
 
 from quorate.base.errors import StorageError
 from quorate.dynamo.versions.record_types import Record
 
-if TYPE_CHECKING:
-    from quorate.node.pages.page_set import PageSet
-
 
 class PagesMissing(StorageError):
-    """An operation needs pages that are not here. It can be repeated when they have been fetched."""
+    """An operation needs the pages `ids`, which this node lacks. It can be repeated once they have been fetched."""
 
-    def __init__(self, pages: PageSet, ids: Sequence[bytes]) -> None:
+    def __init__(self, pages: Any, ids: Sequence[bytes]) -> None:
         super().__init__("this node lacks a part of the collection")
         self.pages = pages
+        """The operation's `PageSet`, to which fetched pages are added. Its module imports this one."""
         self.ids = ids
 
 
 class LongMerge(PagesMissing):
-    """A peer's `record` differs much from this node's. The merge can be done when it has been prepared in steps."""
+    """A peer's `record` differs too much from this node's to merge at once. The merge must first be prepared in
+    steps."""
 
-    def __init__(self, pages: PageSet, roots: Sequence[bytes], record: Record) -> None:
+    def __init__(self, pages: Any, roots: Sequence[bytes], record: Record) -> None:
         super().__init__(pages, roots)
         self.record = record

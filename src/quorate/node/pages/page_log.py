@@ -1,11 +1,11 @@
-"""The log of one key's latest pages.
+"""The log of one key's latest pages, which saves a busy key from storing pages that are replaced at once.
 
-A write changes one row in each of up to ten pages, and the next write replaces most of them again. So a key that is
-written often gets one small *entry* for each write, with a patch for each new page. Only the pages that are still
-needed some seconds later are built and stored (`node.pages.replica.writer`).
+A write changes one row in each of up to ten pages, and the next write replaces most of them again. So a busy key gets
+one small *entry* per write, with a patch for each new page. Only the pages that are still needed some seconds later are
+built and stored (`node.pages.replica.writer`).
 
-An entry has the number of its pages in one byte, their ids, and a MessagePack list of their patches. The base of a
-patch is in an earlier entry, or it is stored. A page that was built is checked against its id.
+An entry is the number of its pages (1 byte), their ids, and a MessagePack list of their patches. The base of a patch is
+stored, or is in an earlier entry. Each page that is built is checked against its id.
 """
 
 from __future__ import annotations
@@ -18,23 +18,23 @@ import msgspec
 from quorate.node.pages.page_set import ID_BYTES, PAGES, Edit, Made, id_of, patched
 
 LOGS: Final = PAGES + b"\xfe"
-"""Entries lie above all pages."""
+"""The prefix of log entries in the engine. They sort after all pages."""
 LOGS_END: Final = PAGES + b"\xff"
 ENTRY_PAGES_MAX: Final = 64
 _NUMBER_BYTES: Final = 8
 _WHOLE_EVERY: Final = 32
-"""One page in so many is logged whole, so that a page is never built from a long chain of patches."""
+"""On average, one page in this many is logged whole, to keep chains of patches short."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_list: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _decode_patch: Final = msgspec.msgpack.Decoder(tuple[bytes, list[Edit]]).decode
 
 Find = Callable[[bytes], bytes | None]
-"""Id → the encoded page."""
+"""Returns the encoded page with the given id, or None."""
 
 
 def log_prefix(key: bytes) -> bytes:
-    """Of the entries of a storage key."""
+    """The prefix of all log entries of the storage key `key`."""
     return LOGS + len(key).to_bytes(2, "big") + key
 
 
@@ -43,12 +43,12 @@ def entry_key(key: bytes, number: int) -> bytes:
 
 
 def split_entry_key(stored_key: bytes) -> tuple[bytes, int]:
-    """The storage key and the number."""
+    """The storage key and the entry's number in a key that `entry_key` has made."""
     return stored_key[len(LOGS) + 2 : -_NUMBER_BYTES], int.from_bytes(stored_key[-_NUMBER_BYTES:], "big")
 
 
 def entry_of(ids: list[bytes], pages: list[Made]) -> bytes:
-    """Of at most `ENTRY_PAGES_MAX` pages."""
+    """Encode a log entry for at most `ENTRY_PAGES_MAX` new pages."""
     patches: list[object] = []
     for place, made in enumerate(pages):
         if made.base and ids[place][-1] % _WHOLE_EVERY:
@@ -64,7 +64,7 @@ def ids_in(entry: bytes) -> list[bytes]:
 
 
 def pages_in(entry: bytes, find: Find) -> dict[bytes, bytes]:
-    """The pages of one entry whose bases `find` has, by id."""
+    """Build the pages of one entry, as far as `find` has their bases. Returns them by id."""
     log, ids = PageLog(), ids_in(entry)
     log.add(0, entry, ids)
     return {page: encoded for page in ids if (encoded := log.built(page, find))}
@@ -82,7 +82,8 @@ class Entry:
         self.encoded = encoded
 
     def patch_of(self, page: bytes) -> tuple[bytes, list[Edit]]:
-        """Its base, which is empty for a whole page, and its edits. Raises `msgspec.DecodeError`."""
+        """The id of the base of `page` (empty for a whole page), and the edits to apply. Raises
+        `msgspec.DecodeError`."""
         encoded = self.encoded
         place, patches = (encoded.find(page, 1) - 1) // ID_BYTES, _decode_list(encoded[1 + encoded[0] * ID_BYTES :])
         if place >= len(patches):
@@ -91,19 +92,19 @@ class Entry:
 
 
 class PageLog:
-    """Of one key."""
+    """The log entries of one key, in memory."""
 
     __slots__ = ("entries", "needed", "pages", "sealed")
 
     def __init__(self) -> None:
         self.entries: list[Entry] = []
-        """The oldest first."""
+        """The entries, oldest first."""
         self.pages: dict[bytes, Entry] = {}
-        """Id → the first entry that has the page."""
+        """Maps the id of a page to the first entry that has it."""
         self.sealed = 0
         """Entries with lower numbers are about to be removed."""
         self.needed: dict[bytes, None] = {}
-        """These must be stored before any entry is removed, and so must the logged pages below them."""
+        """The pages that must be stored before any entry is removed, together with the logged pages below them."""
 
     def add(self, number: int, encoded: bytes, ids: list[bytes]) -> None:
         entry = Entry(number, encoded)
@@ -113,18 +114,18 @@ class PageLog:
                 self.use(page)
 
     def use(self, page: bytes) -> None:
-        """The tree below `page` outlasts the sealed entries."""
+        """Keep the tree below `page` when the sealed entries are removed."""
         entry = self.pages.get(page)
         if entry is not None and entry.number < self.sealed:
             self.needed[page] = None
 
     def need(self, page: bytes) -> None:
-        """The tree below `page` outlasts all entries."""
+        """Keep the tree below `page` when any entries are removed, even those that are not sealed yet."""
         if page in self.pages:
             self.needed[page] = None
 
     def built(self, page: bytes, stored: Find, cached: Find = _nothing) -> bytes | None:
-        """A logged page. None: an entry is damaged, or a base is missing."""
+        """Build a logged page from its patches. None if an entry is damaged, or a base is missing."""
         chain: list[list[Edit]] = []
         base, entry = page, self.pages[page]
         while True:
@@ -137,7 +138,8 @@ class PageLog:
             if encoded is not None:
                 break
             earlier = self.pages.get(base)
-            if earlier is None or earlier.number >= entry.number:  # A stored page may have come back later.
+            # The base is a stored page, even if a later entry has logged it again.
+            if earlier is None or earlier.number >= entry.number:
                 encoded = stored(base)
                 break
             entry = earlier

@@ -1,7 +1,7 @@
-"""Pages, and the set of them that one operation works with.
+"""Pages, and the set of pages that one operation works with.
 
-A page is a list of rows in the order of their keys. It is immutable, and its id is its level and a hash of its bytes.
-So the id is also its checksum, and a copy from any node or cache is as good as any other.
+A page is an immutable list of rows, sorted by key. Its id is its level and a hash of its bytes. So the id is also a
+checksum, and a copy from any node or cache is as good as any other.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from quorate.node.pages.missing import PagesMissing
 from quorate.storage.element_types import Element
 
 Row = tuple[bytes, bytes, int, int, int]
-"""(key, item, count, oldest, newest). In a leaf, the item is a value. In other pages it is the id of a child, with
-that child's last key, the number of leaf rows below it, and their range of HLC times."""
+"""(key, item, count, oldest, newest). In a leaf, the item is a value. Otherwise it is a child's id, and the other
+fields are that child's last key, its number of leaf rows, and their range of HLC times."""
 Rows = list[Row]
 Edit = tuple[int, int, bytes]
-"""Where a part of an encoded page begins and ends, and the bytes that replace it."""
+"""Replaces the bytes from a start to an end offset in an encoded page."""
 Selected = tuple[Element, Element | None]
-"""The elements that stand for a tree, and for a selection from it (`selections`). None: that is empty."""
+"""The top of a tree, and the top of a selection from it (`selections`), or None if the selection is empty."""
 Selections = dict[tuple[bytes, Hashable], Selected]
-"""By type and `Selection`."""
+"""Finished selections, by the byte of their type and their `Selection`."""
 
 PAGES: Final = b"\xff\xff\xff"
 ID_BYTES: Final = 16
@@ -34,7 +34,7 @@ LEAF: Final = 255
 
 _BYTES: Final = [bytes([number]) for number in range(256)]
 _EDITS_MAX: Final = 8
-"""Of one patch."""
+"""The most edits in the patch of one page."""
 _NO_EDITS: Final[list[Edit]] = []
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -42,7 +42,7 @@ _decode: Final = msgspec.msgpack.Decoder(tuple[int, Rows]).decode
 
 
 class Made:
-    """A new page."""
+    """A page that an operation has made, and that is not stored yet."""
 
     __slots__ = ("base", "children", "edits", "encoded", "rows")
 
@@ -50,24 +50,24 @@ class Made:
         self.rows = rows
         self.encoded = encoded
         self.children: list[bytes] | None = None
-        """Those that are not in stored trees. None: any child may be new."""
+        """The ids of the children that are new too. None if any child may be new."""
         self.base = b""
-        """The page of a stored tree that `edits` turn into this one; empty: there is none."""
+        """The id of the stored page that `edits` turn into this one, or b"" if there is none."""
         self.edits = _NO_EDITS
 
 
 def id_of(encoded: bytes) -> bytes:
-    """The id of any bytes. Those of a page begin with an array header and the level, which is below 128."""
+    """The id of an encoded page, whose second byte is its level. It does not fail on other bytes."""
     return _BYTES[LEAF - (encoded[1] if len(encoded) > 1 else 0)] + xxh3_128_digest(encoded)[: ID_BYTES - 1]
 
 
 def is_page(encoded: bytes) -> bool:
-    """Tells a page from a record, whose second byte begins a map."""
+    """True for an encoded page, and False for an encoded record, whose second byte begins a map."""
     return len(encoded) > 1 and encoded[1] < 0x80
 
 
 def rows_in(encoded: bytes) -> Rows:
-    """Raises `msgspec.DecodeError` if it is no page."""
+    """Decode a page. Raises `msgspec.DecodeError` if it is invalid."""
     level, rows = _decode(encoded)
     if not rows or level != encoded[1]:
         raise msgspec.DecodeError("no page: it is empty, or has an impossible level")
@@ -75,7 +75,7 @@ def rows_in(encoded: bytes) -> Rows:
 
 
 def children_in(encoded: bytes) -> list[bytes]:
-    """The ids that an encoded page names. Raises `msgspec.DecodeError`."""
+    """The ids of an encoded page's children. Raises `msgspec.DecodeError`."""
     below = id_of(encoded)[0] + 1
     children = [] if below > LEAF else [row[1] for row in rows_in(encoded)]
     if any(len(child) != ID_BYTES or child[0] != below for child in children):
@@ -84,14 +84,15 @@ def children_in(encoded: bytes) -> list[bytes]:
 
 
 def _edits_of(encoded: bytes, rows: Rows, place: int, new: Rows) -> list[Edit] | None:
-    """What puts `new` in place of the row at `place` in the encoded page of `rows`. None: that row is not found.
+    """The edits that replace the row at `place` by `new` in an encoded page. None if that row cannot be located.
 
-    Encoding all rows again would take several times as long, because they lie scattered in memory.
+    Encoding all rows again would take several times as long, because they are scattered in memory.
     """
     old = _encode(rows[place])
-    at = encoded.rfind(old)  # On rows, which resemble each other, `find` is several times slower.
+    at = encoded.rfind(old)  # On rows that resemble each other, `rfind` is several times faster than `find`.
     end = at + len(old)
-    if at < 0 or encoded.rfind(old, 0, end - 1) >= 0:  # A key or a value may look like a row.
+    # The match must be unique, because a key or a value may look like a row.
+    if at < 0 or encoded.rfind(old, 0, end - 1) >= 0:
         return None
     if len(new) == 1:
         return [(at, end, _encode(new[0]))]
@@ -106,7 +107,7 @@ def patched(encoded: bytes, edits: list[Edit]) -> bytes:
 
 
 def _array_header(count: int) -> bytes:
-    """As in MessagePack."""
+    """The MessagePack header of an array with `count` items."""
     if count < 16:
         return _BYTES[0x90 + count]
     return b"\xdc" + count.to_bytes(2, "big") if count < 1 << 16 else b"\xdd" + count.to_bytes(4, "big")
@@ -121,7 +122,8 @@ def _ignore(key: bytes, root: bytes) -> None:
 
 
 class PageSet:
-    """The pages of one key that `load` finds, and those that were made or fetched since. Nothing is stored by this."""
+    """One operation's view of a key's pages: the stored ones, and those that it has made or fetched. It stores
+    nothing."""
 
     __slots__ = (
         "_cached",
@@ -149,34 +151,37 @@ class PageSet:
         cached: Callable[[bytes], bytes | None] = _nothing,
         on_read: Callable[[bytes, bytes], None] = _ignore,
     ) -> None:
-        """`cached` gives an encoded page if that costs nothing. `on_read(key, root)`: one of `roots` is in use."""
+        """`load` reads a stored page, and `cached` returns its bytes if they are in memory. `on_read(key, root)` is
+        called when one of `roots` is used."""
         self.key = key
-        """The storage key."""
+        """The storage key that the pages belong to."""
         self._load = load
         self._cached = cached
         self._on_read = on_read
         self.made: dict[bytes, Made] = {}
-        """By id."""
+        """The new pages, by id."""
         self.replaced: list[bytes] = []
-        """Other pages, of which a changed copy was made. They will probably not be read again."""
+        """The ids of stored pages of which a changed copy was made. They will probably not be read again."""
         self.sources: dict[bytes, None] = {}
-        """The roots of the stored trees that they were made from."""
+        """The roots of the stored trees that the new pages build on."""
         self.shown: list[bytes] = []
-        """Roots that a reader was given. Their pages are needed even if a later write has replaced them."""
+        """Roots that were returned to a reader. Their pages must be stored even if a later write has replaced them."""
         self.roots: list[bytes] = []
-        """Of the stored trees that a reader began with."""
+        """The roots of the stored trees that a reader began with."""
         self.fetched: dict[bytes, Rows] = {}
         self.fetched_bytes = 0
         self.misses = 0
-        """How often pages had to be fetched."""
+        """How often this operation has had to fetch pages."""
         self.backlog: dict[bytes, Row | None] | None = None
-        """While this is set, edits of a sorted set's order by score are only added to it (`long_edits`)."""
+        """While this is set, edits of a sorted set's tree by score are collected here instead of applied
+        (`long_edits`)."""
         self.rehearsal: IncrementalWrite | None = None
-        """Of the write that is about to run."""
+        """The precomputed result of the write that is about to run, if there is one."""
         self.rehearses = False
-        """A long write of a register raises `Unrehearsed` if it has no rehearsal."""
+        """If true, a long write of a register raises `Unrehearsed` unless it has been precomputed."""
         self.selections: Selections | None = None
-        """Those that were made for this operation. None: it cannot wait for any, so each takes one step."""
+        """The selections that were made for this operation. None if it cannot wait for any, and makes each in one
+        step."""
 
     def find(self, page: bytes) -> Rows | None:
         made = self.made.get(page)
@@ -193,7 +198,7 @@ class PageSet:
         return rows
 
     def get_all(self, ids: Sequence[bytes]) -> Iterator[Rows]:
-        """As `get`, but the error names all that are missing, so that one round trip fetches them."""
+        """Like `get` for each id, but the error names all missing pages, so that one round trip can fetch them."""
         for at, page in enumerate(ids):
             rows = self.find(page)
             if rows is None:
@@ -201,17 +206,18 @@ class PageSet:
             yield rows
 
     def add(self, level: int, rows: Rows) -> Row:
-        """Make a page. Returns the row that names it in its parent."""
+        """Make a page of `rows`. Returns the row that refers to it in its parent."""
         return row_of(self.make(Made(rows, _encode((level, rows)))), rows)
 
     def make(self, made: Made) -> bytes:
-        """Returns its id."""
+        """Add a new page to this set, and return its id."""
         page = id_of(made.encoded)
         self.made[page] = made
         return page
 
     def make_changed(self, page: bytes, rows: Rows, place: int, new: Rows) -> tuple[bytes, Rows]:
-        """Make a copy of the `page` of `rows`, with `new` in place of one row. Returns its id and its rows."""
+        """Make a copy of `page`, whose content is `rows`, with `new` in place of one row. Returns its id and its
+        rows."""
         level, earlier = LEAF - page[0], self.made.get(page)
         after = rows.copy()
         if len(new) == 1:
@@ -248,13 +254,14 @@ class PageSet:
         return sorted(found, reverse=True)
 
     def retain(self, roots: Iterable[bytes]) -> None:
-        """Forget the pages that were made and belong to none of these trees."""
+        """Forget the new pages that belong to none of these trees."""
         self.made = {page: self.made[page] for page in self.made_below(roots)}
         self.replaced = []
 
 
 def page_key(key: bytes, page: bytes = b"") -> bytes:
-    """Where a page of a storage key lies among the records: above all partitions. Without `page`, their prefix."""
+    """The engine's key for a page of the storage key `key`. It sorts after all partitions. Without `page`, the
+    prefix."""
     return PAGES + len(key).to_bytes(2, "big") + key + page
 
 

@@ -1,9 +1,9 @@
-"""Writes of paged records. The rules for elements (`core.causality`) run on an *excerpt*, and know nothing of pages.
+"""Writes to paged records. The rules for elements (`node.crdt`) run on a *partial record*, and know nothing of pages.
 
-An excerpt is an ordinary record with the lifetime, the marks, and the elements that the write names. For all other
-elements of a type it has two *stand-ins*, as old as the oldest and the newest of them. So the rules see whether the key
-lives and which type it has, and what they do to the stand-ins is then done to the elements that these stand for. It has
-no trees of marks (`mark_trees`), because the sums already have their marks from those.
+A partial record is an ordinary record with the expiry, the observed resets, and the elements that the write names. All
+other elements of a type are represented by two *stand-ins*, with the times of the oldest and the newest. So the rules
+can see the key's type and whether it is alive. What they do to the stand-ins is then done to the elements that these
+represent. Reset trees are left out, because the counter shards already reflect them.
 """
 
 from __future__ import annotations
@@ -34,14 +34,15 @@ from quorate.storage.element_types import Element, Elements, Expiry, ObservedRes
 
 _name: Final = attrgetter("name")
 _SMALL: Final = 256
-"""An element with more bytes counts as several."""
+"""The average size of elements above which a collection is paged for its size, even if it has few of them."""
 
 
 def paged_if_large(pages: PageSet, record: Record, fanout: int, changes: Iterable[Change] | None = None) -> Record:
-    """`changes`: all that is new in a record that was small before. `fanout` 0: it stays as it is."""
+    """`record`, paged if it has grown large. `changes` are all that is new in it. With `fanout` 0, it is never
+    paged."""
     if not fanout or len(record.elements) < 3 or is_paged(record):
         return record
-    elements_max = fanout * fanout // 8  # 128, unless a test has chosen small pages.
+    elements_max = fanout * fanout // 8  # 128 at the default fanout.
     if len(record.elements) <= elements_max:
         # Adding up all sizes would slow down every write of a small collection.
         if changes is not None and not any(map(_is_large, changes)):
@@ -67,8 +68,11 @@ def refuse_oversized_pages(pages: PageSet, known: int) -> None:
 
 
 class PartialRecord:
-    """Of one record, or of several copies of a key. Then it also has the first elements in which they differ, and the
-    stand-ins of all copies are those of the first."""
+    """The partial record of a paged record, or of several copies of one key.
+
+    With several copies, it also includes the first elements in which they differ, and all use the first copy's
+    stand-ins.
+    """
 
     def __init__(
         self,
@@ -79,14 +83,15 @@ class PartialRecord:
         now_ms: int,
         rules: Rules,
     ) -> None:
-        """At least one of `records` is paged. `actor` makes `changes` to the first. Raises `PagesMissing`."""
+        """`actor` will apply `changes` to the first of `records`. At least one of them must be paged. Raises
+        `PagesMissing`."""
         self._pages = pages
         self._now_ms = now_ms
         self._actor = actor
         self._rules = rules
         self._elements = records[0].elements
-        self._mark_trees: Elements = ()
-        self._staying_marks: Elements = ()
+        self._reset_trees: Elements = ()
+        self._staying_reset_trees: Elements = ()
         self._floor: list[ObservedReset] = []
         self._fanout = 0
         self._trees: dict[bytes, Element] = {}
@@ -94,11 +99,11 @@ class PartialRecord:
         self._stand_ins: dict[bytes, Elements] = {}
         self._is_plain = False
         self.records: list[Record] = []
-        """The excerpt of each."""
+        """The partial record of each copy."""
         self.beside = (0, 0)
-        """How many members and bytes the record has more than its excerpt."""
+        """The number of members and of bytes that the first partial record leaves out."""
         self.size_bytes = -1
-        """Of the members in the first excerpt; -1: not known."""
+        """The size of the members in the first partial record, or -1 if it is unknown."""
         wanted = list(changes)
         if len(records) == 1 and _is_plain(records[0], wanted, now_ms):
             self._cut_plain(records[0], wanted)
@@ -106,7 +111,7 @@ class PartialRecord:
             self._cut(records, wanted)
 
     def _cut_plain(self, record: Record, changes: list[Change]) -> None:
-        """A shortcut for `_cut`: there is one tree, and neither marks nor times play a part."""
+        """The fast path of `_cut`, for a record with one tree, no observed resets and nothing expired."""
         head, top = self._elements
         kind, paged, names = top.name, paged_in(top), {change.name for change in changes}
         named = layout.named(self._pages, top, names if len(names) == 1 else sorted(names))
@@ -123,21 +128,21 @@ class PartialRecord:
 
     def _cut(self, records: Sequence[Record], wanted: list[Change]) -> None:
         pages, actor, now_ms, rules = self._pages, self._actor, self._now_ms, self._rules
-        self._mark_trees = mark_trees.trees_in(self._elements)
-        if held := self._mark_trees:
-            self._staying_marks, self._floor = mark_trees.without_old(held, now_ms, rules.in_touch_ms(now_ms))
+        self._reset_trees = mark_trees.trees_in(self._elements)
+        if held := self._reset_trees:
+            self._staying_reset_trees, self._floor = mark_trees.without_old(held, now_ms, rules.in_touch_ms(now_ms))
         self._fanout = layout.fanout_of(next(record for record in records if is_paged(record)))
         parts = [layout.split(pages, record.elements, self._fanout) for record in records]
         self._trees = parts[0][1]
         names = self._names(records, [trees for _, trees in parts], wanted, actor, rules)
         for kind, top in self._trees.items():
-            sums: Named = {} if rules.linear else self._sums_to_mark(top, wanted, actor)
+            sums: Named = {} if rules.linear else self._shards_to_observe(top, wanted, actor)
             self._named[kind] = {**self._read(top, names.difference(sums)), **sums}
             names.update(sums)
-        if marked := self._marked_names(records, actor, rules.linear).difference(names):
+        if observed := self._names_with_resets(records, actor, rules.linear).difference(names):
             for kind, top in self._trees.items():
-                self._named[kind].update(self._read(top, marked))
-            names.update(marked)
+                self._named[kind].update(self._read(top, observed))
+            names.update(observed)
         exact = len(records) > 1 or not _is_regular(records[0], now_ms)
         self._stand_ins = {kind: self._stand_ins_for(top, names, exact) for kind, top in self._trees.items()}
         stand_ins = [element for elements in self._stand_ins.values() for element in elements]
@@ -174,18 +179,20 @@ class PartialRecord:
                     names.update(self._piled_up(top, found.previous, names))
         return names
 
-    def _marked_names(self, records: Sequence[Record], actor: Actor, linear: bool) -> set[bytes]:
-        """The members that the write needs for the record's marks. Each may lie in a page of its own."""
-        marks = [mark for record in records for mark in observed_resets_in(record.elements)]
-        if marks and len(records) == 1 and not linear:
+    def _names_with_resets(self, records: Sequence[Record], actor: Actor, linear: bool) -> set[bytes]:
+        """The names of the members that the write must read to update the record's observed resets. Each may cost a
+        page."""
+        resets = [mark for record in records for mark in observed_resets_in(record.elements)]
+        if resets and len(records) == 1 and not linear:
             written = [element for named in self._named.values() for group in named.values() for element in group]
             if not may_drop_resets(records[0].elements, written, self._now_ms):
                 since = key_epoch_of(records[0], self._now_ms).since
-                marks = [mark for mark in marks if mark.actor == actor or (not mark.reset and mark.time < since)]
-        return {mark.name for mark in marks}
+                resets = [mark for mark in resets if mark.actor == actor or (not mark.reset and mark.time < since)]
+        return {mark.name for mark in resets}
 
     def _piled_up(self, top: Element, before: int, names: set[bytes]) -> list[bytes]:
-        """Other members of older generations. During a partition, a write counts them to choose which stay."""
+        """The names of further members from older key epochs. During a partition, a write counts them to choose which
+        stay."""
         found: list[bytes] = []
         for rows in tree.leaves(self._pages, paged_in(top).root, tree.EMPTY, Selection(before=before).may_be_below):
             found += [row[0] for row in rows if row[3] < before and row[0] not in names]
@@ -193,24 +200,25 @@ class PartialRecord:
                 break
         return found
 
-    def _sums_to_mark(self, top: Element, changes: list[Change], actor: Actor) -> Named:
-        """A reset or a new lifetime leaves a mark for each sum of another actor (`node.crdt.sums`)."""
-        count = foreign_sums(top, actor) if any(map(_marks_all_sums, changes)) else 0
-        if not count or self._is_kept_as_marks(top):
+    def _shards_to_observe(self, top: Element, changes: list[Change], actor: Actor) -> Named:
+        """The other actors' counter shards that a reset or a new TTL must observe one by one (`node.crdt.sums`)."""
+        count = foreign_sums(top, actor) if any(map(_observes_all_shards, changes)) else 0
+        if not count or self._becomes_reset_tree(top):
             return {}
         require_room_for_resets(count)
         found = selected(self._pages, top, of_foreign_sums(top, actor))
         return {} if found is None else layout.by_name(layout.elements_since(self._pages, found))
 
-    def _is_kept_as_marks(self, top: Element) -> bool:
+    def _becomes_reset_tree(self, top: Element) -> bool:
         count = foreign_sums(top, self._actor)
-        return mark_trees.is_kept_as_marks(top, count, self._staying_marks, self._elements)
+        return mark_trees.is_kept_as_marks(top, count, self._staying_reset_trees, self._elements)
 
     def _read(self, top: Element, names: set[bytes]) -> Named:
         return layout.named(self._pages, top, sorted([name for name in names if name[:1] == top.name]))
 
     def _stand_ins_for(self, top: Element, names: set[bytes], exact: bool) -> Elements:
-        """Unless they are `exact`, there is one, with the time of the whole tree."""
+        """The stand-ins for the members of `top` that are not in `names`. Unless `exact`, just one with the tree's
+        time."""
         paged, named = paged_in(top), self._named[top.name]
         if len(named) == paged.count:
             return ()
@@ -227,11 +235,12 @@ class PartialRecord:
         return tuple(elements)
 
     def whole(self, write: ElementWrite, built_on: Record) -> Record:
-        """The whole record after a write on the excerpt `built_on`. Raises `PagesMissing`, `CallerError`."""
+        """The whole record after `write` has changed the partial record `built_on`. Raises `PagesMissing`,
+        `CallerError`."""
         pages, known = self._pages, len(self._pages.made)
-        marks = self.mark_trees_after(write.event, built_on) if write.changed else self._mark_trees
+        resets = self.reset_trees_after(write.event, built_on) if write.changed else self._reset_trees
         excerpt = write.result()
-        if self._is_plain and not marks and (plain := self._whole_if_plain(excerpt)) is not None:
+        if self._is_plain and not resets and (plain := self._whole_if_plain(excerpt)) is not None:
             refuse_oversized_pages(pages, known)
             return plain
         values = tuple([element for element in excerpt.elements if can_be_paged(element.name)])
@@ -247,18 +256,22 @@ class PartialRecord:
                 selection = self._staying(built_on, write.event)
                 top = selected(pages, top, selection)
                 if kind == SORTED_SET and pages.backlog is not None:
-                    pages.backlog.clear()  # The order of a selection is complete.
+                    pages.backlog.clear()  # A selection's tree by score is already complete.
                 before = layout.by_name([element for group in before.values() for element in selection.of(group)])
             trees.append(layout.changed(pages, top, before, after, self._fanout))
-        others, marks = self._with_fewer_marks(excerpt, marks, write.event)
+        others, resets = self._with_fewer_resets(excerpt, resets, write.event)
         refuse_oversized_pages(pages, known)
-        if not marks and sum([paged_in(top).size_bytes for top in trees if top]) <= self._fanout * layout.ELEMENT_BYTES:
+        if (
+            not resets
+            and sum([paged_in(top).size_bytes for top in trees if top]) <= self._fanout * layout.ELEMENT_BYTES
+        ):
             elements = tuple([element for top in trees if top for element in layout.elements_since(pages, top)])
             return Record(excerpt.clock, excerpt.siblings, layout.joined(others, elements))
-        return Record(excerpt.clock, excerpt.siblings, layout.joined(others, [*marks, *trees]))
+        return Record(excerpt.clock, excerpt.siblings, layout.joined(others, [*resets, *trees]))
 
     def _whole_if_plain(self, excerpt: Record) -> Record | None:
-        """A shortcut for `whole`. None: the write has left marks, or the collection may have become small."""
+        """The fast path of `whole`. None if the write has left observed resets, or the collection may have become
+        small."""
         top, elements = self._elements[1], excerpt.elements
         kind = top.name
         stand_ins = self._stand_ins[kind]
@@ -276,32 +289,33 @@ class PartialRecord:
         assert changed is not None, "the members that the stand-in stands for stay"
         return Record(excerpt.clock, excerpt.siblings, (elements[0], changed))
 
-    def mark_trees_after(self, event: ElementEvent, built_on: Record) -> Elements:
-        """Call it before the event's `result`, to which it may add a mark. Raises `CallerError`."""
+    def reset_trees_after(self, event: ElementEvent, built_on: Record) -> Elements:
+        """The reset trees after `event`. Call it before the event's `result`, to which it may add a floor. Raises
+        `CallerError`."""
         if not event.merges:
             return ()
         event.new_resets += self._floor
         if not event.cleared and not (event.sets_expiry and event.expiry_ms):
-            return self._staying_marks
+            return self._staying_reset_trees
         found = key_epoch_of(built_on, event.now_ms)
         if not event.cleared and not found.lives:
-            return self._staying_marks
-        tops, dot = filter(self._is_kept_as_marks, self._trees.values()), (event.actor, event.counter)
+            return self._staying_reset_trees
+        tops, dot = filter(self._becomes_reset_tree, self._trees.values()), (event.actor, event.counter)
         new = [mark_trees.kept_as_marks(top, built_on.clock, dot, event.time, event.cleared) for top in tops]
         return mark_trees.with_new(
-            self._staying_marks, new, found.since if found.lives else found.previous or event.time
+            self._staying_reset_trees, new, found.since if found.lives else found.previous or event.time
         )
 
-    def _with_fewer_marks(
+    def _with_fewer_resets(
         self, excerpt: Record, trees: Elements, event: ElementEvent
     ) -> tuple[list[Element], Elements]:
-        """The elements that are never paged, and the trees of marks. Marks that crowd the record move into a tree."""
+        """The elements that are never paged, and the reset trees, into which surplus observed resets are moved."""
         others = [element for element in excerpt.elements if not can_be_paged(element.name)]
-        marks, dot = reset_elements(excerpt.elements), (event.actor, event.counter)
-        if not marks or len(marks) <= mark_trees.marks_max(self._fanout):
+        resets, dot = reset_elements(excerpt.elements), (event.actor, event.counter)
+        if not resets or len(resets) <= mark_trees.marks_max(self._fanout):
             return others, trees
         new: dict[bytes, dict[Element, ObservedReset]] = {}
-        for element in marks:
+        for element in resets:
             mark = element.value
             is_new = element.counter == event.counter and element.actor == event.actor
             if is_new and isinstance(mark, ObservedReset) and self._has_removed(mark, excerpt.elements):
@@ -312,20 +326,20 @@ class PartialRecord:
         return others, trees
 
     def _has_removed(self, mark: ObservedReset, after: Elements) -> bool:
-        """True if `mark` is a reset, and the write has removed its run."""
+        """True if `mark` is a reset, not a checkpoint, and the write has removed its counter shard."""
         is_named = mark.name in self._named.get(mark.name[:1], ())
         return mark.reset and is_named and mark_trees.has_ended(mark, after)
 
     def _staying(self, built_on: Record, event: ElementEvent) -> Selection:
-        """The elements that stay if a write has dropped some generations."""
+        """Selects the elements that stay when a write has dropped some key epochs."""
         found = key_epoch_of(built_on, self._now_ms)
         return Selection(found.since if found.lives else event.keeps_from, gap=event.gap)
 
 
 class RecordWrite:
-    """A write of elements on a record of either form. Apply `changes` to `elements`, and then call `result`."""
+    """A write of elements to a record, paged or not. Apply the changes to `elements`, and then call `result`."""
 
-    __slots__ = ("_adoption", "_changes", "_excerpt", "_fanout", "_pages", "_rehearsed", "elements")
+    __slots__ = ("_adoption", "_changes", "_fanout", "_pages", "_partial", "_precomputed", "elements")
 
     def __init__(
         self,
@@ -337,10 +351,13 @@ class RecordWrite:
         fanout: int,
         size_bytes: int = -1,
     ) -> None:
-        """`event`: its actor, its HLC time, and the time in milliseconds. `fanout` 0: a record that is not paged stays
-        so. Raises `PagesMissing`, `CallerError`."""
+        """`event` is the write's actor, its HLC time, and the Unix time in ms. With `fanout` 0, an unpaged record stays
+        unpaged.
+
+        Raises `PagesMissing`, `CallerError`.
+        """
         self._pages, self._changes, self._fanout = pages, changes, fanout
-        self._excerpt = None
+        self._partial = None
         self._adoption: adoption.Adoption | None = None
         actor, time, now_ms = event
         if len(changes) > 1 and changes[1].action == ADOPT:
@@ -349,16 +366,16 @@ class RecordWrite:
                 time = max(time, self._adoption.top.time + 1)
             elif self._adoption.seen is not None and _may_be_prolonged(record, now_ms, rules):
                 raise CallerError(adoption.HAS_CHANGED)  # The move then removes only the members that it has read.
-        self._rehearsed: Record | None = None
+        self._precomputed: Record | None = None
         rehearsal = pages.rehearsal
         if rehearsal is not None and rehearsal.fits(record, changes, actor, rules.linear):
             _, time, now_ms = rehearsal.event
             empty = Record({} if record is None else record.clock, [])
-            self._rehearsed = rehearsal.result or record or empty
+            self._precomputed = rehearsal.result or record or empty
             self.elements = ElementWrite(empty, actor, time, now_ms, rules)
             self.elements.precomputed, self.elements.changed = rehearsal.outcomes, rehearsal.result is not None
         elif record is not None and is_paged(record):
-            self._excerpt = excerpt = PartialRecord(pages, [record], changes, actor, now_ms, rules)
+            self._partial = excerpt = PartialRecord(pages, [record], changes, actor, now_ms, rules)
             self.elements = ElementWrite(
                 excerpt.records[0], actor, time, now_ms, rules, excerpt.size_bytes, excerpt.beside
             )
@@ -368,44 +385,46 @@ class RecordWrite:
             )
 
     def result(self) -> Record:
-        """Raises `PagesMissing`, `CallerError`."""
-        if self._rehearsed is not None:
-            return self._rehearsed
+        """The whole record after the write. Raises `PagesMissing`, `CallerError`."""
+        if self._precomputed is not None:
+            return self._precomputed
         if self._adoption is not None and self._adoption.top is not None:
             return self._adopted(self._adoption.top, self._adoption.counter)
-        if self._excerpt is None:
+        if self._partial is None:
             return paged_if_large(self._pages, self.elements.result(), self._fanout, self._changes)
-        return self._excerpt.whole(self.elements, self._excerpt.records[0])
+        return self._partial.whole(self.elements, self._partial.records[0])
 
     def _adopted(self, top: Element, counter: int) -> Record:
         event = self.elements.event
-        event.since = top.time  # Elements from before the beginning of their generation would count as expired.
-        excerpt = self._excerpt
-        marks: Elements = () if excerpt is None else excerpt.mark_trees_after(event, excerpt.records[0])
+        event.since = top.time  # Begin the key epoch at the tree's time, or its elements would count as expired.
+        excerpt = self._partial
+        resets: Elements = () if excerpt is None else excerpt.reset_trees_after(event, excerpt.records[0])
         record = event.result(None, (top,), event.counter)
-        return Record({**record.clock, top.actor: counter}, record.siblings, layout.joined(record.elements, marks))
+        return Record({**record.clock, top.actor: counter}, record.siblings, layout.joined(record.elements, resets))
 
 
 def _may_be_prolonged(record: Record | None, now_ms: int, rules: Rules) -> bool:
-    """True if a paged record has expired members that a write has to keep, because an extension may still arrive."""
+    """True if a paged record has expired members that a write must keep, because an extension of their TTL may still
+    arrive."""
     since = hidden_before(record, now_ms) if record is not None and is_paged(record) and not rules.linear else 0
     return bool(since) and (bool(rules.apart_since_ms) or now_ms < (since >> LOGICAL_BITS) + EXPIRED_KEPT_MS)
 
 
-def _marks_all_sums(change: Change) -> bool:
+def _observes_all_shards(change: Change) -> bool:
     value = change.value
     return change.action in (CLEAR, EXCHANGE) or (change.name == EXPIRY and isinstance(value, int) and value > 0)
 
 
 def _is_plain(record: Record, changes: list[Change], now_ms: int) -> bool:
-    """True for the usual write: of members of a living collection, whose record has only its lifetime and its tree."""
+    """True for the usual write: it changes members of a live collection whose record has only an expiry and one
+    tree."""
     elements = record.elements
     if len(elements) != 2:
         return False
-    lifetime, top = elements[0].value, elements[1]
-    if type(lifetime) is not Expiry or type(top.value) is not Paged:
+    expiry, top = elements[0].value, elements[1]
+    if type(expiry) is not Expiry or type(top.value) is not Paged:
         return False
-    if lifetime.keeps_expired or 0 < lifetime.expiry_ms <= now_ms:
+    if expiry.keeps_expired or 0 < expiry.expiry_ms <= now_ms:
         return False
     kind = top.name
     are_members = all(one.action in (ASSIGN, REMOVE, ADD) and one.name.startswith(kind) for one in changes)
@@ -413,6 +432,6 @@ def _is_plain(record: Record, changes: list[Change], now_ms: int) -> bool:
 
 
 def _is_regular(record: Record, now_ms: int) -> bool:
-    """True if it holds one value, of which nothing has expired. Then the times of its elements decide nothing."""
+    """True if `record` holds one value, of which nothing has expired. The times of its elements then do not matter."""
     is_alone = len(value_elements(record.elements)) == 1 and all(one.kind == TOMBSTONE for one in record.siblings)
     return is_alone and not hidden_before(record, now_ms)

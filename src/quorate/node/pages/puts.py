@@ -1,8 +1,8 @@
 """Puts and deletes of a whole value, on a key that holds a paged collection in an always-writable bucket.
 
-Nearly always they replace all members, and need no page. But a context may cover only some members, and a reset leaves
-marks for the sums that it removes (`node.crdt.sums`). Both are selections, which are made in steps. The put then runs
-on an excerpt: those sums, and *stand-ins* for the members that stay.
+Usually they replace all members, and read no page. But a context may cover only some members, and a put must observe
+the counter shards that it removes (`node.crdt.sums`). Both are selections, which are made in steps. The put then runs
+on a partial record: those shards, and *stand-ins* for the members that stay.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from quorate.storage.element_types import Element, Elements, ObservedReset
 
 
 def trees_of(record: Record) -> list[Element]:
-    """The elements that stand for its trees."""
+    """The tops of the trees that hold the members of `record`."""
     return [element for element in record.elements if can_be_paged(element.name)] if is_paged(record) else []
 
 
@@ -44,14 +44,14 @@ def is_done(record: Record, request: PutRequest, last_write_wins: bool) -> bool:
 
 
 def replaced_by(record: Record, context: Context | None, last_write_wins: bool) -> VersionVector:
-    """The events whose elements a new put with this context removes."""
+    """The clock that covers the elements which a new put with this context removes."""
     if context is None:
         return record.clock
     return context.clock if last_write_wins else with_all_attempts(record, context).clock
 
 
 def staying(pages: PageSet, record: Record, replaced: VersionVector, since: int = 0) -> list[Element]:
-    """The trees of the members that `replaced` does not cover, or that are older than `since` (`Context.since`).
+    """The trees of the members that a put leaves: those that `replaced` does not cover, or that are older than `since`.
 
     Raises `LongSelection`, `PagesMissing`.
     """
@@ -67,7 +67,7 @@ def staying(pages: PageSet, record: Record, replaced: VersionVector, since: int 
 
 
 def unread_stand_ins(record: Record, since: int) -> list[Element]:
-    """One for each tree with members that are older than `since`."""
+    """One stand-in for each tree that has members older than the HLC time `since`."""
     tops = [(top, paged_in(top)) for top in trees_of(record)]
     return [
         Element(top.name + b"?", paged.writers[0][0], 1, paged.oldest) for top, paged in tops if paged.oldest < since
@@ -75,24 +75,22 @@ def unread_stand_ins(record: Record, since: int) -> list[Element]:
 
 
 def without_older(pages: PageSet, record: Record, since: int) -> Record:
-    """`record` with the members from `since` on. Raises `LongSelection`, `PagesMissing`."""
+    """`record` without its members from before the HLC time `since`. Raises `LongSelection`, `PagesMissing`."""
     trees = [top for top in trees_of(record) if top.time >= since]
     later = [top if paged_in(top).oldest >= since else selected(pages, top, Selection(since)) for top in trees]
     return with_members(record, (*mark_trees.trees_in(record.elements), *[top for top in later if top is not None]))
 
 
 def kept_as_marks(record: Record, kept: list[Element], actor: Actor) -> list[Element]:
-    """The trees that become marks (`mark_trees`) if `actor` removes all members but those that are `kept`."""
+    """The trees that become reset trees if `actor` removes all members except those in the trees `kept`."""
     held, left = mark_trees.trees_in(record.elements), {top.name: foreign_sums(top, actor) for top in kept}
     removed = [(top, foreign_sums(top, actor) - left.get(top.name, 0)) for top in trees_of(record)]
     return [top for top, count in removed if mark_trees.is_kept_as_marks(top, count, held, record.elements)]
 
 
 def resets_after(record: Record, excerpt: Record, trees: list[Element], replaced: VersionVector) -> Elements:
-    """The trees of marks after the put that has made `excerpt` of `record`. `trees`: those that become marks.
-
-    Raises `CallerError`.
-    """
+    """The reset trees after a put has turned `record` into `excerpt`. `trees` are the ones to add. Raises
+    `CallerError`."""
     seen = {actor: end_of_block(counter) for actor, counter in replaced.items()}
     events = [one for one in excerpt.siblings if not covers(record.clock, *one.dot)]
     time = max(context_of(record).time, context_of(excerpt).time)
@@ -103,7 +101,7 @@ def resets_after(record: Record, excerpt: Record, trees: list[Element], replaced
 def removed_sums(
     pages: PageSet, record: Record, replaced: VersionVector, actor: Actor, beside: list[Element]
 ) -> list[Element]:
-    """Those outside the trees `beside` that need marks if `actor` removes them.
+    """The counter shards, outside the trees `beside`, that need observed resets if `actor` removes them.
 
     Raises `LongSelection`, `PagesMissing`, `CallerError`.
     """
@@ -121,8 +119,11 @@ def removed_sums(
 
 
 def for_totals(pages: PageSet, record: Record, kept: list[Element], context: Context) -> list[Element]:
-    """The elements that `node.crdt.sums.lacks_totals` needs: enough to tell a large collection from a small one, and
-    more sums that have grown than `context` has totals for. Raises `LongSelection`, `PagesMissing`."""
+    """The elements that `node.crdt.sums.lacks_totals` must see. Raises `LongSelection`, `PagesMissing`.
+
+    They are enough to tell a large collection from a small one, and include more grown shards than `context` has totals
+    for.
+    """
     firsts = [(top, CONTEXT_SUMS_MAX + 1) for top in trees_of(record)]
     grown = Selection(seen=tuple(sorted(context.clock.items())), grown=True)
     for top in kept:
@@ -135,23 +136,26 @@ def for_totals(pages: PageSet, record: Record, kept: list[Element], context: Con
 def for_marks(
     pages: PageSet, record: Record, kept: list[Element], sums: list[Element], more: Sequence[ObservedReset]
 ) -> list[Element]:
-    """The members that stay and have marks, if some marks may have to make room for those of `sums` and `more`."""
-    marks = (
+    """The staying members that the resets `more` refer to, and those of the record's own resets if some may be
+    dropped."""
+    resets = (
         [*more, *observed_resets_in(record.elements)] if kept and may_drop_resets(record.elements, sums, 0) else more
     )
-    found = [layout.named(pages, top, {mark.name for mark in marks if mark.name[:1] == top.name}) for top in kept]
+    found = [layout.named(pages, top, {mark.name for mark in resets if mark.name[:1] == top.name}) for top in kept]
     return [element for named in found for elements in named.values() for element in elements]
 
 
 def stand_ins(record: Record, trees: Iterable[Element], seen: VersionVector) -> list[Element]:
-    """For each writer of `trees`, the earliest elements that it may have there which `seen` does not cover.
+    """For each actor in `trees`, stand-ins with the earliest dots that it may have there beyond `seen`.
 
-    So the context that the put returns covers none of the real ones. It may leave out events whose elements are gone.
+    They keep the put's new context from covering any real element. It may also leave out writes whose elements are
+    gone.
     """
     elements = []
     for top in trees:
         for actor, _, _ in paged_in(top).writers:
-            # The context may come to cover a sibling. Its actor has no earlier element that stays.
+            # The new context may cover a sibling, whose actor has no earlier element that stays. So add a stand-in
+            # after it too.
             known = [seen.get(actor, 0), *[one.counter for one in record.siblings if one.actor == actor]]
             counters = [end_of_block(counter) + 1 for counter in known]
             elements += [Element(top.name, actor, one, top.time) for one in counters if one <= record.clock[actor]]
@@ -159,20 +163,21 @@ def stand_ins(record: Record, trees: Iterable[Element], seen: VersionVector) -> 
 
 
 def excerpt_of(record: Record, members: Iterable[Element]) -> Record:
-    """A paged `record` with these elements in place of all trees. Of two with one dot and name, the last counts."""
+    """A paged `record` with `members` in place of all its trees. Of two elements with one name and dot, the last is
+    kept."""
     places = {place_of(element): element for element in members}
     return with_members(record, tuple([places[place] for place in sorted(places)]))
 
 
 def unread(record: Record, seen: VersionVector) -> Record:
-    """What the context of a put that removes no member has to know of `record`. This needs no page."""
+    """The partial record from which a put that removes no member computes its context. This reads no page."""
     return excerpt_of(record, stand_ins(record, trees_of(record), seen)) if is_paged(record) else record
 
 
-def whole(pages: PageSet, excerpt: Record, trees: list[Element], marks: Elements) -> Record:
-    """The record with `trees` in place of the members of `excerpt`, and these trees of marks. Raises `PagesMissing`."""
-    record = with_members(excerpt, (*marks, *trees))
-    is_small = trees and not marks and layout.paged_bytes(record) <= layout.fanout_of(record) * layout.ELEMENT_BYTES
+def whole(pages: PageSet, excerpt: Record, trees: list[Element], resets: Elements) -> Record:
+    """`excerpt` with `trees` in place of its members, and the reset trees `resets`. Raises `PagesMissing`."""
+    record = with_members(excerpt, (*resets, *trees))
+    is_small = trees and not resets and layout.paged_bytes(record) <= layout.fanout_of(record) * layout.ELEMENT_BYTES
     return layout.unpaged(pages, record) if is_small else record
 
 
@@ -181,6 +186,6 @@ def with_trees_of(excerpt: Record, record: Record) -> Record:
 
 
 def with_members(record: Record, members: Elements) -> Record:
-    """`record` with these elements in place of its members and its trees of marks."""
+    """`record` with `members` in place of its members and its reset trees."""
     others = [element for element in mark_trees.without_trees(record.elements) if not can_be_paged(element.name)]
     return Record(record.clock, record.siblings, layout.joined(others, members))

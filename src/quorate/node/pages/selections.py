@@ -1,9 +1,8 @@
-"""A *selection* is a tree with some elements of another: those that have not expired, that a put has not seen, or that
-need marks.
+"""A *selection* is a tree with some of another tree's elements: those that have not expired, that a put has not seen,
+or that need observed resets.
 
-Finding them can take a walk over the whole collection. So a node does that in steps (`node.pages.replica.selections`),
-while the read or write that needs the selection waits. After that, only the members that have changed are looked at
-again.
+Finding them can take a pass over the whole collection. So a node does that in steps (`node.pages.replica.selections`),
+while the request waits. Later requests reuse the result, and look only at the members that have changed.
 """
 
 from __future__ import annotations
@@ -12,6 +11,7 @@ from collections.abc import Generator, Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
+from quorate.base.failure import Code
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.record_types import Actor, Dot, VersionVector
 from quorate.dynamo.versions.version_vectors import end_of_block
@@ -26,26 +26,27 @@ from quorate.storage.element_types import Element, Elements, Sum
 
 _NEVER: Final = 1 << 64
 _BYTES_PER_STEP: Final = 1 << 18
-BEING_SELECTED: Final = "nothing was done yet: this write needs a pass over the whole collection; repeat it"
-"""The refusal of a write whose selection is not ready in time. The pass continues."""
+BEING_SELECTED: Final = Code.PREPARING.value
+"""The error for a write whose selection is not ready in time. The pass continues, so a retry can succeed."""
 
 
 class Selection(NamedTuple):
-    """The elements with since ≤ HLC time < before."""
+    """Which elements to select. By default, those with since ≤ HLC time < before."""
 
     since: int = 0
     before: int = _NEVER
     sums_beside: Actor = 0
-    """If it is set: instead, all elements of the members that have a sum of another actor. This tree has no order."""
+    """If set, select the members that have a counter shard of any other actor instead. The result has no tree by
+    score."""
     seen: tuple[Dot, ...] | None = None
-    """If it is set: instead, the elements that this clock does not cover. With `sums_beside`: the sums that it
-    covers."""
+    """If set, select the elements that this clock does not cover instead. With `sums_beside`: the shards that it does
+    cover."""
     grown: bool = False
-    """With `seen`: only the sums whose run may have begun within that clock. This tree has no order either."""
+    """With `seen`: select only the shards that may have begun within that clock. The result has no tree by score."""
     gap: tuple[int, int] = (0, 0)
-    """Without the elements from the first of these HLC times until before the second."""
+    """Leave out the elements in this range of HLC times."""
     unread_before: int = 0
-    """With `seen` alone: also the elements from before this HLC time."""
+    """With `seen` alone: also select the elements from before this HLC time."""
 
     def may_be_below(self, row: Row) -> bool:
         return row[4] >= self.since and row[3] < self.before and not (self.gap[0] <= row[3] and row[4] < self.gap[1])
@@ -56,7 +57,7 @@ class Selection(NamedTuple):
         return without_expired(tuple(kept), self.since)
 
     def elements(self, row: Row | None, seen: VersionVector) -> Elements:
-        """`seen`: the same as the field."""
+        """The selected elements of `row`. `seen` is `self.seen` as a dict."""
         elements = elements_in(row) if row is not None and self.may_be_below(row) else ()
         if self.seen is not None:
             return tuple([element for element in elements if self._has_beside(element, seen.get(element.actor, 0))])
@@ -68,7 +69,7 @@ class Selection(NamedTuple):
         return element.actor != self.sums_beside and amount_in(element.value) is not None
 
     def _has_beside(self, element: Element, counter: int) -> bool:
-        """`counter`: of its actor in `seen`."""
+        """True if a selection with `seen` includes `element`. `counter` is the entry of its actor in `seen`."""
         known = end_of_block(counter)
         if element.counter <= known and element.time >= self.unread_before:
             return bool(self.sums_beside) and self._is_foreign_sum(element)
@@ -79,7 +80,7 @@ class Selection(NamedTuple):
 
 
 class LongSelection(PagesMissing):
-    """The operation can be repeated when the selection from `top` is in `pages.selections`."""
+    """An operation needs a selection that takes many steps. It can be repeated once that is in `pages.selections`."""
 
     def __init__(self, pages: PageSet, top: Element, selection: Selection) -> None:
         super().__init__(pages, ())
@@ -88,7 +89,7 @@ class LongSelection(PagesMissing):
 
 
 def selected(pages: PageSet, top: Element, selection: Selection) -> Element | None:
-    """The element that stands for the selection. None: it is empty. Raises `LongSelection`, `PagesMissing`."""
+    """The top of the selection from `top`, or None if it is empty. Raises `LongSelection`, `PagesMissing`."""
     earlier = (pages.selections or {}).get((top.name, selection))
     if earlier is not None and earlier[0] == top:
         return earlier[1]
@@ -105,13 +106,14 @@ def selected(pages: PageSet, top: Element, selection: Selection) -> Element | No
 
 
 def of_foreign_sums(top: Element, actor: Actor, seen: tuple[Dot, ...] | None = None) -> Selection:
-    """It is the same for all actors without sums here, because each attempt at a write may have a new one."""
+    """Selects the counter shards of all actors but `actor`. All actors without shards share one selection, because each
+    attempt at a write may have a new actor."""
     has_sums = any(sums and other == actor for other, _, sums in paged_in(top).writers)
     return Selection(sums_beside=actor if has_sums else ACTOR_MAX, seen=seen)
 
 
 def foreign_sums(top: Element, actor: Actor) -> int:
-    """How many sums other actors have in this tree."""
+    """The number of counter shards that actors other than `actor` have in this tree."""
     return sum([sums for other, _, sums in paged_in(top).writers if other != actor])
 
 
@@ -124,15 +126,16 @@ def _is_short(pages: PageSet, top: Element, selection: Selection, earlier: Selec
         pairs = tree.differences(pages, paged_in(earlier[0]).root, paged.root)
         return next(islice(pairs, scattered_per_step(paged.fanout), None), None) is None
     except PagesMissing:
-        return False  # The earlier tree is gone.
+        return False  # The earlier tree has been collected.
 
 
 def selecting(
     pages: PageSet, top: Element, selection: Selection, source: Element | None, edit: LongEdit
 ) -> Generator[PagesMissing | None, None, None]:
-    """The steps that make `edit`, which has the selection from `source`, that from `top`.
+    """The steps that turn `edit`, the selection from the older tree `source` (None: empty), into the selection from
+    `top`.
 
-    A step that lacks pages of `top` or `source` yields the error, and is repeated.
+    A step that lacks pages yields the error, and is then repeated.
     """
     after, seen = tree.EMPTY, dict(selection.seen or ())
     while True:
@@ -160,7 +163,7 @@ def selecting(
 def _next_rows(
     pages: PageSet, top: Element, selection: Selection, source: Element | None, after: bytes
 ) -> list[tuple[bytes, Row | None, Row | None]]:
-    """For one step: names above `after`, with their rows in `source` and in `top`."""
+    """The next step's names above `after`, each with its row in `source` and in `top`."""
     paged = paged_in(top)
     if source is None:
         leaves = islice(tree.leaves(pages, paged.root, after, selection.may_be_below), paged.fanout)

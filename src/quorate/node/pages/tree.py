@@ -1,8 +1,8 @@
-"""An ordered map as a tree of immutable pages. A tree is named by the id of its root; empty: it has no rows.
+"""An ordered map as a tree of immutable pages. A tree is identified by the id of its root, and the empty tree by b"".
 
 Whether a page ends after a row depends only on that row: on a hash of its key, and on its size. So equal rows make
 equal trees, in whatever order they were written, and two versions of a tree share every page that a change has not
-touched. (Noms and Dolt call this a prolly tree.)
+touched. Noms and Dolt call this a prolly tree.
 
 Every function may raise `PagesMissing`.
 """
@@ -21,14 +21,14 @@ from quorate.node.pages.page_set import LEAF, PageSet, Row, Rows, row_of
 
 EMPTY: Final = b""
 _LEAF_BYTES: Final = 8_192
-"""Large rows end a leaf sooner, so that it has about this size at most. Part of the format."""
+"""Large rows end a leaf sooner, so that it rarely exceeds this size. It is part of the stored format."""
 _FEW_EDITS: Final = 2
-"""As many as a new score makes in the order by score."""
+"""Up to this many edits try the fast path. A new score makes two in the tree by score."""
 _oldest: Final = itemgetter(3)
 _newest: Final = itemgetter(4)
 
 Edits = Mapping[bytes, Row | None]
-"""Key → its new row, or None to remove it."""
+"""Maps a key to its new row, or to None to remove it."""
 
 
 def ends_page(level: int, row: Row, fanout: int) -> bool:
@@ -39,7 +39,8 @@ def ends_page(level: int, row: Row, fanout: int) -> bool:
 
 
 def summary(pages: PageSet, root: bytes) -> Row:
-    """The row that a parent of the root would have."""
+    """The row that a parent of the root would have: the tree's last key, its number of rows and their range of
+    times."""
     return row_of(root, pages.get(root))
 
 
@@ -52,7 +53,7 @@ def find(pages: PageSet, root: bytes, key: bytes) -> Row | None:
 
 
 def find_all(pages: PageSet, root: bytes, keys: Iterable[bytes]) -> dict[bytes, Row]:
-    """The rows of those keys that exist. It goes level by level, so that missing pages are reported together."""
+    """The rows of those `keys` that exist. It descends level by level, so that missing pages are reported together."""
     found: dict[bytes, Row] = {}
     listed = list(keys)
     if len(listed) == 1:
@@ -73,7 +74,7 @@ def find_all(pages: PageSet, root: bytes, keys: Iterable[bytes]) -> dict[bytes, 
 
 
 def index(pages: PageSet, root: bytes, key: bytes) -> int:
-    """How many keys are smaller."""
+    """The number of keys in the tree that sort before `key`."""
     before, page = 0, root
     while page:
         rows = pages.get(page)
@@ -84,7 +85,7 @@ def index(pages: PageSet, root: bytes, key: bytes) -> int:
 
 
 def between(pages: PageSet, root: bytes, begin: int, end: int) -> Iterator[Row]:
-    """The rows with begin ≤ index < end."""
+    """The rows at the positions begin ≤ position < end."""
     starts = {root: 0} if root and begin < end else {}
     while starts:
         below: dict[bytes, int] = {}
@@ -116,7 +117,7 @@ def written_since(pages: PageSet, root: bytes, time: int) -> Iterator[Row]:
 
 
 def leaves(pages: PageSet, root: bytes, after: bytes, is_wanted: Callable[[Row], bool]) -> Iterator[Rows]:
-    """The rows above `after` of each leaf, in order. Pages below a row that is not wanted are not read."""
+    """For each leaf in order, its rows with keys above `after`. Subtrees whose row fails `is_wanted` are skipped."""
 
     def below(ids: list[bytes]) -> Iterator[Rows]:
         for page, rows in zip(ids, pages.get_all(ids), strict=True):
@@ -129,7 +130,7 @@ def leaves(pages: PageSet, root: bytes, after: bytes, is_wanted: Callable[[Row],
 
 
 def times_without(pages: PageSet, root: bytes, keys: Container[bytes]) -> list[int]:
-    """The oldest and the newest time of the rows that have other keys. There is at least one such row."""
+    """The oldest and the newest time among the rows whose keys are not in `keys`. There must be such a row."""
 
     def least(time_of: Callable[[Row], int]) -> int:
         time, page, waiting = 0, root, list[tuple[int, int, bytes]]()
@@ -147,7 +148,7 @@ def times_without(pages: PageSet, root: bytes, keys: Container[bytes]) -> list[i
 def differences(
     pages: PageSet, left: bytes, right: bytes, after: bytes = EMPTY
 ) -> Iterator[tuple[Row | None, Row | None]]:
-    """The rows of each key above `after` in which two trees differ, in order. Shared pages are not read."""
+    """Each pair of rows in which two trees differ, for the keys above `after`, in order. Shared pages are not read."""
     mine, theirs = [[(LEAF - root[0] + 1, summary(pages, root))] if root else [] for root in (left, right)]
     while mine or theirs:
         one, other = mine[-1] if mine else None, theirs[-1] if theirs else None
@@ -165,13 +166,13 @@ def differences(
 
 
 def _open(pages: PageSet, stack: list[tuple[int, Row]], after: bytes) -> None:
-    """Replace the last (level, row) by the rows of its child."""
+    """Replace the top (level, row) of `stack` by the rows of that row's child."""
     level, row = stack.pop()
     stack += [(level - 1, child) for child in reversed(pages.get(row[1])) if child[0] > after]
 
 
 def edited(pages: PageSet, root: bytes, edits: Edits, fanout: int) -> bytes:
-    """The tree after these edits. Its new pages are in `pages.made`."""
+    """Apply `edits`, and return the new root. The new pages are added to `pages.made`."""
     if not edits:
         return root
     if root and root not in pages.made:
@@ -201,7 +202,7 @@ def edited(pages: PageSet, root: bytes, edits: Edits, fanout: int) -> bytes:
 
 
 def _edit_level(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: int) -> Edits:
-    """Rewrite the pages of one level that `edits` touch. Returns the edits of the level above."""
+    """Rewrite the pages of one level that `edits` touch. Returns the edits for the level above."""
     last_key = pages.get(root)[-1][0]
     above: dict[bytes, Row | None] = {}
     waiting = sorted(edits, reverse=True)
@@ -220,7 +221,7 @@ def _edit_level(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: i
                 _put(rows, may_end[-1], edits[may_end[-1]])
             if end == last_key or not rows or ends_page(level, rows[-1], fanout):
                 break
-            start = end + b"\0"  # The page has lost its end, so it joins the next one.
+            start = end + b"\0"  # The page has lost the row that ended it, so it is joined with the next.
         places = sorted({bisect_left(rows, (key,)) for key in may_end} - {len(rows)})
         for row in _split(pages, level, rows, places, fanout):
             above[row[0]] = row
@@ -228,7 +229,8 @@ def _edit_level(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: i
 
 
 def _edited_in_leaf(pages: PageSet, root: bytes, key: bytes, row: Row | None, fanout: int) -> bytes | None:
-    """A shortcut for the most common edit, which neither splits nor joins pages. None: it is another."""
+    """The fast path for one edit that neither splits nor joins pages. Returns the new root, or None for any other
+    edit."""
     path: list[tuple[bytes, Rows, int]] = []
     page, wanted, is_last = root, (key,), True
     while True:
@@ -266,7 +268,8 @@ def _edited_in_leaf(pages: PageSet, root: bytes, key: bytes, row: Row | None, fa
 
 
 def _row_after(before: Row, page: bytes, rows: Rows, old: Row | None, new: Row | None) -> Row:
-    """`row_of` a page in which `new` has replaced `old`. It rarely has to look at the other rows."""
+    """The parent's row for a page in which `new` has replaced `old`. Unlike `row_of`, it rarely reads the other
+    rows."""
     _, _, count, oldest, newest = before
     if old is not None:
         count -= old[2]
@@ -286,7 +289,7 @@ def _put(rows: Rows, key: bytes, row: Row | None) -> None:
 
 
 def _split(pages: PageSet, level: int, rows: Rows, places: Iterable[int], fanout: int) -> Rows:
-    """Make pages of `rows`, of which only those at `places` may end one. Returns the rows for their parents."""
+    """Divide `rows` into pages, which may end only at `places`. Returns the rows that refer to these pages."""
     made, begin = [], 0
     for at in places:
         if ends_page(level, rows[at], fanout):
@@ -298,7 +301,7 @@ def _split(pages: PageSet, level: int, rows: Rows, places: Iterable[int], fanout
 
 
 def _page_of(pages: PageSet, root: bytes, key: bytes, level: int) -> Rows:
-    """The page at this level that has `key`, or would have it."""
+    """The rows of the page at this level that contains `key`, or would contain it."""
     page, wanted = root, (key,)
     while True:
         rows = pages.get(page)

@@ -64,7 +64,7 @@ def context_token(context: Context) -> bytes:
     shown = context.shown
     if shown is not None and len(clock) + len(shown) > CONTEXT_ENTRIES_MAX:
         context = replace(context, shown=shown[: CONTEXT_ENTRIES_MAX - len(clock)])
-    payload = _VERSION + (_with_marks(context) if context.marks else _encoded(context, ()))
+    payload = _VERSION + (_with_resets(context) if context.marks else _encoded(context, ()))
     packed: bytes = payload + _checksum(payload)
     return _base64(packed)[: (4 * len(packed) + 2) // 3].translate(_TO_URL)  # The slice drops the padding.
 
@@ -95,24 +95,24 @@ def decode_context(token: str | bytes) -> Context:
     return renumbered_context(context) if is_format_1(payload[1:]) else context
 
 
-def _encoded(context: Context, marks: Sequence[ObservedReset]) -> bytes:
-    """The msgpack of `context` with `marks`. Trailing default fields are omitted, to keep usual tokens short."""
+def _encoded(context: Context, resets: Sequence[ObservedReset]) -> bytes:
+    """The msgpack of `context` with `resets`. Trailing default fields are omitted, to keep usual tokens short."""
     shown, operations, since, unread = context.shown, context.operations, context.since, context.unread
-    fields = (context.clock, context.time, context.key_hash, context.ended, marks, shown, operations, since, unread)
-    count = 9 if since or unread else 7 if operations else 6 if shown is not None else 5 if marks else 4
+    fields = (context.clock, context.time, context.key_hash, context.ended, resets, shown, operations, since, unread)
+    count = 9 if since or unread else 7 if operations else 6 if shown is not None else 5 if resets else 4
     return _encode(fields[:count])
 
 
-def _with_marks(context: Context) -> bytes:
+def _with_resets(context: Context) -> bytes:
     """Encode `context` with as many of its latest observed resets as fit into a token. `PARTIAL` replaces the rest."""
-    marks = sorted(context.marks, key=lambda mark: (-mark.time, mark.actor, mark.run))
+    resets = sorted(context.marks, key=lambda mark: (-mark.time, mark.actor, mark.run))
     while True:
-        encoded = _encoded(context, marks)
+        encoded = _encoded(context, resets)
         if 4 * (len(_VERSION) + len(encoded) + _CHECK_BYTES + 2) <= 3 * CONTEXT_TOKEN_BYTES_MAX:
             return encoded
-        if marks == [PARTIAL]:
+        if resets == [PARTIAL]:
             return _encoded(context, ())
-        marks = [*marks[: (len(marks) - 1) * 3 // 4], PARTIAL]
+        resets = [*resets[: (len(resets) - 1) * 3 // 4], PARTIAL]
 
 
 def _check(context: Context) -> None:

@@ -376,13 +376,13 @@ class NodeVersions(NewVersions):
             new = Record(new.clock, new.siblings, unseen_elements(record.elements, replaced))
         if since and record is not None:
             new = with_unread(new, record, since, unread, dot, now_ms, rules)
-        new = self._with_marks(record, new, context, dot, time)
+        new = self._with_resets(record, new, context, dot, time)
         if len(new.siblings) == 1 and not new.elements:
             return PutResult(client_context(new, name), 1), encode_record(new), marker, previous_digest, replaces_all
         result = _result_beside_others(record, new, actor, replaced, name, since)
         return result, encode_record(new), marker, previous_digest, replaces_all
 
-    def _with_marks(self, record: Record | None, new: Record, context: Context, dot: Dot, time: int) -> Record:
+    def _with_resets(self, record: Record | None, new: Record, context: Context, dot: Dot, time: int) -> Record:
         """`new`, with observed resets for the counter shards that the put has removed from `record`."""
         before = () if record is None else record.elements
         if before or context.marks:
@@ -420,15 +420,15 @@ class NodeVersions(NewVersions):
             raise CallerError(_TAKEN)
         if event is not None:
             elements = sent.elements
-            marks = told.marks
+            resets = told.marks
             # During a conversion, the put could lose to any value (`node.buckets.conversion_rules`).
             may_lose = event.time <= told.time or self._view.bucket_of(key).converting
-            if may_lose or not set(told.ended).issubset(event.ended) or marks:
+            if may_lose or not set(told.ended).issubset(event.ended) or resets:
                 event = replace(event, operation=own.operation, ended=latest_of(event.ended + told.ended))
                 after = max(event.time, told.time, context_of(here).time)
                 event, marker = self._gone_on(event, marker, after, here.clock)
                 seen = replace(seen, clock={**seen.clock, event.actor: event.counter}, time=event.time)
-                elements = with_observed_resets(elements, kept, marks, event.dot, event.time) if marks else elements
+                elements = with_observed_resets(elements, kept, resets, event.dot, event.time) if resets else elements
             new = sync(here, Record({**seen.clock, event.actor: event.counter}, [event], elements))
         else:
             # The put is already replaced here. Remove what it had to replace, or write it again if that is the latest
@@ -448,8 +448,8 @@ class NodeVersions(NewVersions):
         if last_write_wins:
             new = resolve_last_write_wins(new, True)
         operations = operations_of([one for one in new.siblings if one.operation == own.operation])
-        clock, marks = before_each(kept, seen.clock), context_resets_in(new.elements)
-        seen = Context(clock, seen.time, seen.key_hash, seen.ended, marks, (own.actor,), operations)
+        clock, resets = before_each(kept, seen.clock), context_resets_in(new.elements)
+        seen = Context(clock, seen.time, seen.key_hash, seen.ended, resets, (own.actor,), operations)
         return PutResult(seen, len(without_losers(new.siblings))), encode_record(new), marker, NO_PREVIOUS, False
 
     def redo(self, key: bytes, found: Previous, redo: Redo) -> Coordinated:

@@ -1,12 +1,12 @@
-"""Removes the pages that no record or hint names any more, and verifies the others. It is local: no node is asked.
+"""The garbage collector for pages. It removes those that no record or hint refers to, and verifies the others.
 
-A collection of one key's pages first notes the roots that are stored, and then waits for `PAGES_KEPT_MS`, so that
-readers and messages with an older record can finish. Every tree that is used meanwhile is noted too. Then it marks
-these trees, and removes all other pages, parents first.
+For each key, it notes the stored roots, and waits for `PAGES_KEPT_MS`, so that readers and messages with an older
+record can finish. Trees that are used during the wait are noted too. Then it marks these trees, and sweeps all other
+pages, parents first. No other node is involved.
 
-A key is due when half its size has been written, so the cost for each write does not grow with the collection. While
-writes continue, a key with many small members waits longer, because each of its many pages takes time. A slow walk over
-all keys with pages finds those that were deleted or have moved, and verifies each once in a sweep interval.
+A key is due when half its size has been written, so the cost per write does not grow with the collection. A busy key
+with many small members waits longer. A slow walk over all keys with pages finds those that were deleted or have moved,
+and verifies each key once per sweep interval.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ log: Final = logging.getLogger(__name__)
 _WRITTEN_BYTES_MIN: Final = 32 * KIB
 _BUSY_ROWS_MIN: Final = 4_096
 _BUSY_BYTES_PER_ROW: Final = 128
-"""The garbage that a key with more rows may have in addition while it is being written."""
+"""The extra garbage per row that a key with more than `_BUSY_ROWS_MIN` rows may have while it is being written."""
 _KEYS_AT_ONCE_MAX: Final = 1_024
 _PAUSE_MS: Final = 1.0
 _MARKED_AT_ONCE: Final = 16
@@ -48,7 +48,7 @@ _LOG_WAIT_MS: Final = 250
 
 
 class PageCollector:
-    """Of one node. It does nothing until the node has pages."""
+    """One node's garbage collector for pages. It is idle until the node has any."""
 
     def __init__(
         self, ports: Ports, read_only_mode: ReadOnlyMode, load: Load, storage: NodeStorage, transfer: PageTransfer
@@ -64,7 +64,7 @@ class PageCollector:
         self._store.on_written = self._begin
 
     def start(self) -> None:
-        """Raises `StorageError`."""
+        """Load the page logs, and start collecting if there are pages. Raises `StorageError`."""
         self._store.logs.load(self._ports.engine)
         if self._store.logs.by_key or self._owner_from(PAGES) is not None:
             self._begin()
@@ -95,7 +95,8 @@ class PageCollector:
             await self._collect(due, admitted=False)
 
     def _is_due(self, key: bytes, written_bytes: int, before_bytes: int) -> bool:
-        """`before_bytes`: what had been written at the last look."""
+        """True if `key` has enough garbage to collect. `before_bytes` is the value of `written_bytes` at the last
+        check."""
         record = self._record_of(key)
         rows = paged_rows(record) if written_bytes != before_bytes else 0
         return written_bytes >= paged_bytes(record) // 2 + (rows * _BUSY_BYTES_PER_ROW if rows > _BUSY_ROWS_MIN else 0)
@@ -124,12 +125,12 @@ class PageCollector:
             await self._collect(due, admitted=True)
 
     def _owner_from(self, start: bytes) -> bytes | None:
-        """The storage key of the first page from `start` on."""
+        """The storage key that owns the first page at or after the engine's key `start`."""
         first = next(iter(self._ports.engine.scan(Space.DATA, start, LOGS)), None)
         return None if first is None else first[0][len(page_key(b"")) : -ID_BYTES]
 
     def _size_of(self, key: bytes) -> int:
-        """Of the paged collection in this node's record; 0: there is none."""
+        """The size of the paged collection in this node's record of `key`, or 0 if there is none."""
         return paged_bytes(self._record_of(key))
 
     def _record_of(self, key: bytes) -> Record | None:
@@ -139,7 +140,8 @@ class PageCollector:
             return None
 
     def _held_roots(self, key: bytes) -> list[bytes]:
-        """Raises `StorageError`, also for a damaged record: repair will probably need the same pages."""
+        """The roots of all trees that this node needs for `key`. Raises `StorageError`, even for a damaged record,
+        because its repair will probably need the same pages."""
         stored = self._storage.records.read(key, remember=False)
         roots = [] if stored is None else roots_in(stored[2])
         for replica in list(self._storage.hints.by_replica):
@@ -149,7 +151,8 @@ class PageCollector:
         return [*roots, *self._store.staged(key), *self._transfer.fetching.get(key, ())]
 
     async def _collect(self, keys: list[bytes], admitted: bool) -> None:
-        """`admitted`: the work is optional, and waits for admission. Garbage must go as fast as it is made."""
+        """Collect the garbage of `keys`. Only optional work is `admitted`, and yields to load: new garbage cannot
+        wait."""
         guards, own = self._store.guards, {}
         for place, key in enumerate(keys, 1):
             try:
@@ -164,7 +167,7 @@ class PageCollector:
         await pause(self._ports, PAGES_KEPT_MS)
         waits = 0
         for key, number in own.items():
-            # Entries from before the guard may have their bases in trees that it does not protect.
+            # Log entries from before the guard may build on trees that it does not protect.
             while self._store.logs.has_older(key, number) and waits < _LOG_WAITS_MAX:
                 waits += 1
                 await pause(self._ports, _LOG_WAIT_MS)
@@ -177,7 +180,7 @@ class PageCollector:
 
     async def _collect_one(self, key: bytes, guard: Guard, admitted: bool) -> None:
         marked: dict[bytes, bool] = {}
-        """Id → it was found."""
+        """The ids of the pages in use, and whether the sweep has found each."""
         start: bytes | None = page_key(key)
         while start is not None:
             await (admission(self._ports, self._load.background, 1) if admitted else pause(self._ports, _PAUSE_MS))
@@ -189,7 +192,7 @@ class PageCollector:
             await self._restore(key, lost)
 
     async def _mark(self, key: bytes, guard: Guard, marked: dict[bytes, bool]) -> bool:
-        """Mark all trees that have been noted by now. False if they cannot be read, so nothing may be removed."""
+        """Mark all trees noted so far. Returns False if one cannot be read, in which case nothing may be removed."""
         opened = 0
         while guard.roots and self._is_on():
             page = guard.roots.popitem()[0]
@@ -209,9 +212,9 @@ class PageCollector:
         return self._is_on()
 
     def _sweep(self, key: bytes, guard: Guard, marked: dict[bytes, bool], start: bytes) -> bytes | None:
-        """Go through some pages. Returns where to continue; None: that was the end."""
+        """Remove the unmarked pages in one chunk from `start`. Returns where to continue, or None at the end."""
         self._storage.commits.flush()
-        if guard.roots:  # The batch's callbacks have used a tree.
+        if guard.roots:  # The flush has run callbacks that used another tree, which must be marked first.
             return start
         size_bytes = 0
         scan = self._ports.engine.scan(Space.DATA, start, prefix_end(page_key(key)))
@@ -229,7 +232,7 @@ class PageCollector:
         return None
 
     async def _restore(self, key: bytes, lost: list[bytes]) -> None:
-        """Fetch missing pages. If no replica has them, the copy here is not theirs, and counts as damaged."""
+        """Fetch missing pages. If no replica has them, declare the local record damaged, so that repair replaces it."""
         before = self._storage.records.read(key, remember=False)
         if await Wait[bool](lambda resume: self._transfer.fetch(key, lost, 0, resume)) or not self._is_on():
             return
@@ -241,7 +244,7 @@ class PageCollector:
             self._storage.records.on_damaged(key)
 
     async def _has_holes(self, key: bytes) -> bool:
-        """True if this node's record lacks a page, and not only an older version of it."""
+        """True if a page of this node's current record is missing, and not just a page of an older version."""
         before = self._storage.records.read(key, remember=False)
         waiting, count = [] if before is None else roots_in(before[2]), 0
         while waiting and self._is_on():

@@ -1,4 +1,4 @@
-"""Works out a replica's replies to contested puts on large collections, in steps (`node.pages.conflicts`)."""
+"""Computes a replica's replies to puts that conflict with large collections, in steps (`node.pages.conflicts`)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _HOLDERS: Final = range(CONFLICT, CONFLICT - CONTESTS_MAX, -1)
 
 
 class Contests:
-    """Of one node."""
+    """Runs a bounded number of passes over collections at once."""
 
     def __init__(self, ports: Ports, store: PageStore) -> None:
         self._ports = ports
@@ -27,7 +27,8 @@ class Contests:
         self._free = list(_HOLDERS)
 
     def tell(self, contest: Contest, reply: Callable[[Told | Status], None]) -> None:
-        """A status is a refusal: the replica's copy must not count without what stands beside it."""
+        """Call `reply` with what conflicts with the put, or with a status that refuses it: without that, the copy must
+        not count."""
         if (found := told_by_trees(contest)) is not None:
             reply(found)
         elif self._free:

@@ -1,5 +1,8 @@
-"""Prepares a write in steps while it holds its key's turn: a long one (`node.pages.long_writes`), or one that needs a
-pass over the collection (`node.pages.selections`)."""
+"""Prepares a write in steps, while other writes to its key wait.
+
+The write either changes many members (`node.pages.long_writes`), or needs a pass over the collection
+(`node.pages.selections`).
+"""
 
 from __future__ import annotations
 
@@ -19,9 +22,9 @@ from quorate.node.pages.selections import BEING_SELECTED, LongSelection
 from quorate.node.versions.write_rules import Rules
 
 REHEARSALS_MAX: Final = 8
-"""Of one write, if its record keeps being replaced. The write then takes one long step."""
+"""How often one write is precomputed while its record keeps changing. After that, it runs in one long step."""
 _UNSAVED_PAGES_MAX: Final = 1_024
-"""Fewer are stored with the record, and sent ahead of it."""
+"""Up to this many new pages stay in memory, to be stored with the record and sent ahead of it."""
 _HOLDER: Final = 0
 _TOO_LATE: Final = Failure(
     "unavailable", "the write could not be prepared in time; change fewer members in one command"
@@ -40,20 +43,20 @@ def rehearse(
     one: WaitingRequest | None,
     then: _Then,
 ) -> None:
-    """Finish `rehearsal`, and put it into `pages`. After a failure, nothing has been written.
+    """Compute `rehearsal` in steps, put it into `pages`, and call `then`. After a failure, nothing has been written.
 
-    `one`: the request whose time limit applies. None: the write must be done, however long it takes.
+    The timeout of the request `one` applies. With None, there is no timeout.
     """
 
     async def guarded() -> Failure | LongSelection | None:
         await pause(node.ports, 0)
         try:
-            return await _rehearse(node, pages, rehearsal, rules, one)
+            return await _precompute(node, pages, rehearsal, rules, one)
         except LongSelection as wanted:
             return wanted
         except StorageError:
             pages.rehearsal = rehearsal
-            return None  # The write itself meets the same error, and reports it.
+            return None  # The write itself will fail with the same error.
         except Exception:  # A bug must not leave the key locked.
             then(_BROKEN)
             raise
@@ -69,7 +72,7 @@ def rehearse(
     run(guarded(), end)
 
 
-async def _rehearse(
+async def _precompute(
     node: NodeContext, pages: PageSet, rehearsal: IncrementalWrite, rules: Rules, one: WaitingRequest | None
 ) -> Failure | None:
     ports, base = node.ports, rehearsal.base
@@ -85,7 +88,7 @@ async def _rehearse(
 
 
 def select(node: NodeContext, wanted: LongSelection, ends_ms: float, then: _Then) -> None:
-    """Wait for a selection, for half the time that is left until `ends_ms`: the write needs the rest."""
+    """Wait for a selection, but only for half the time left until `ends_ms`: the write needs the rest."""
     waiting = [then]
 
     def end(failure: Failure | None) -> None:

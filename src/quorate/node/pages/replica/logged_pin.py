@@ -1,4 +1,4 @@
-"""A pin that shows the logged pages of its moment (`page_logs`) as if they were stored."""
+"""A snapshot of the engine that also shows the pages which exist only in logs (`page_logs`)."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from quorate.node.pages.replica.store import PageStore
 
 
 class LoggedPin:
-    """Implements `base.ports.Pin`. Only a scan of exactly one key finds a logged page."""
+    """Implements `base.ports.Pin`. A logged page is found only by a scan of exactly its key."""
 
     def __init__(self, pin: Pin, store: PageStore) -> None:
-        """`pin` has just been taken, with nothing queued."""
+        """`pin` must have just been taken, with no writes queued."""
         self._pin = pin
         self._cached = store.cached
         self._logs: dict[bytes, PageLog] = {}
-        """By the prefix of the key's pages."""
+        """A copy of each key's log, by the prefix of that key's pages."""
         for key, log in store.logs.by_key.items():
             own = self._logs[page_key(key)] = PageLog()
             own.pages = log.pages.copy()

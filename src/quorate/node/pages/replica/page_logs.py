@@ -1,9 +1,9 @@
-"""The logs of this node's pages (`node.pages.page_log`). Every entry is both in memory and in the engine.
+"""The page logs of all keys on this node (`node.pages.page_log`). Every entry is both in memory and in the engine.
 
 Invariants:
-- A key's entries are removed newest first, and only while nothing is `needed`. So a crash leaves a log whose patches
-  have their bases.
-- A stored page has a logged one below it only while that is `needed`. After a start, all logged pages are.
+- A key's entries are removed newest first, and only while none of its pages is `needed`. So after a crash, every patch
+  still has its base.
+- A stored page has a logged child only while that child is `needed`. After a restart, all logged pages are.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from quorate.storage.commit_queue import CommitQueue
 
 _ENTRY_BYTES: Final = 150
 _PAGE_BYTES: Final = 110
-"""What Python takes for an entry beside its bytes, and for each of its pages."""
+"""The memory that Python needs for an entry beside its bytes, and for each of its pages."""
 _BUSY_WRITES: Final = 4
-"""A key is logged after so many writes in one round. With fewer, hardly a page is replaced before it is stored."""
+"""A key is logged after this many writes in one round. With fewer, hardly any page is replaced before it is stored."""
 _OWN_BYTES_MAX: Final = PAGE_LOGS_BYTES_MAX // 4 * 3
-"""The rest is for the entries of peers, which cost more to store as pages."""
+"""This node's own writes may use this much. The rest is for peers' entries, which cost more to store as pages."""
 _number: Final = attrgetter("number")
 
 
@@ -33,19 +33,19 @@ def _weight(entry: bytes) -> int:
 
 
 class PageLogs:
-    """Of one node."""
+    """Holds the logs, within a bound on their memory, and decides which keys are logged."""
 
     def __init__(self, commits: CommitQueue) -> None:
         self._commits = commits
         self.by_key: dict[bytes, PageLog] = {}
         self.number = 0
-        """Of the next entry. 0: the stored entries have not been loaded."""
+        """The number of the next entry. It is 0 until the stored entries are loaded."""
         self.size_bytes = 0
         self._writes: dict[bytes, int] = {}
-        """Storage key → how often this node has made pages for it lately."""
+        """For each storage key, how many writes this node has coordinated in the current round."""
 
     def load(self, engine: Engine) -> None:
-        """Raises `StorageError`."""
+        """Read all stored entries. Raises `StorageError`."""
         last = 0
         for stored_key, entry in engine.scan(Space.DATA, LOGS, LOGS_END):
             key, number = split_entry_key(stored_key)
@@ -56,7 +56,7 @@ class PageLogs:
         self.number = last + 1
 
     def wants(self, key: bytes) -> bool:
-        """Count a write of this node. True if it should be logged."""
+        """Count a write that this node coordinates. Returns True if it should be logged."""
         writes = self._writes.get(key, 0)
         if writes or len(self._writes) < PAGED_KEYS_NOTED_MAX:
             self._writes[key] = writes + 1
@@ -96,7 +96,8 @@ class PageLogs:
                 log.need(root)
 
     def seal(self, key: bytes, roots: Iterable[bytes]) -> None:
-        """The entries so far will be removed. These trees stay, and so do those that are used from now on."""
+        """Mark the key's current entries for removal. The trees `roots` stay, and so do those that are used from now
+        on."""
         self.by_key[key].sealed = self.number
         self.need(key, roots)
 
@@ -105,7 +106,7 @@ class PageLogs:
         return log is not None and log.entries[0].number < number
 
     def remove_sealed(self, key: bytes, count: int) -> None:
-        """At most `count` entries."""
+        """Remove up to `count` of the key's sealed entries, newest first."""
         log = self.by_key[key]
         assert not log.needed, "the pages that are needed were stored first"
         end = bisect_left(log.entries, log.sealed, key=_number)

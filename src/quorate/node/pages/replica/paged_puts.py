@@ -1,4 +1,4 @@
-"""A put of a whole value on a record that may be paged (`node.pages.puts`)."""
+"""Coordinates a put of a whole value to a record that may be paged (`node.pages.puts`)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from quorate.node.versions.write_rules import HEALTHY, Rules
 
 
 class PagedPuts:
-    """Of one node."""
+    """Runs `NodeVersions` on a partial record, and stores the pages of the result."""
 
     def __init__(self, storage: NodeStorage) -> None:
         self._new_versions = storage.new_versions
@@ -45,7 +45,8 @@ class PagedPuts:
         first: FirstRound | None = None,
         rules: Rules = HEALTHY,
     ) -> Coordinated:
-        """As `NodeVersions.coordinate`, or the second round. Also raises `StorageError`, such as `LongSelection`."""
+        """`NodeVersions.coordinate`, or with `first` the put's second round. Also raises `StorageError`, such as
+        `LongSelection`."""
         if first is not None:
             return self._second_round(key, found, first, last_write_wins)
         record = found[0]
@@ -64,9 +65,9 @@ class PagedPuts:
             made = make(puts.unread(record, {} if context is None else context.clock))
             return _with_record(made, puts.with_trees_of(decode_record(made[1]), record))
         replaced = puts.replaced_by(record, context, lww)
-        has_marks = puts.sums_in(puts.trees_of(record)) or mark_trees.trees_in(record.elements)
+        has_resets = puts.sums_in(puts.trees_of(record)) or mark_trees.trees_in(record.elements)
         has_unread = context is not None and puts.unread_stand_ins(record, context.since)
-        if descends(replaced, record.clock) and not has_marks and not has_unread:
+        if descends(replaced, record.clock) and not has_resets and not has_unread:
             return make(record)
         return self._replacing(self._pages(key), record, found[1], replaced, context, make)
 
@@ -79,11 +80,12 @@ class PagedPuts:
         context: Context | None,
         make: Callable[[Record], Coordinated],
     ) -> Coordinated:
-        """`make` adds an event to an excerpt of `record`, and removes the elements that `replaced` covers."""
+        """A put that removes the elements which `replaced` covers. `make` applies it to a partial record of
+        `record`."""
         since = 0 if context is None else context.since
         stored, members = puts.staying(pages, record, replaced, since), puts.unread_stand_ins(record, since)
         kept = stored
-        if members:  # Only the members that lived are replaced, and need marks.
+        if members:  # Only live members are replaced, and need observed resets.
             record = puts.without_older(pages, record, since)
             kept = puts.staying(pages, record, replaced)
         members += puts.stand_ins(record, kept, replaced)
@@ -91,25 +93,26 @@ class PagedPuts:
             members += puts.for_totals(pages, record, kept, context)
 
         def made_by(actor: int) -> tuple[Coordinated, Elements]:
-            as_marks = puts.kept_as_marks(record, kept, actor)
-            sums = puts.removed_sums(pages, record, replaced, actor, as_marks)
-            marked = puts.for_marks(pages, record, kept, sums, () if context is None else context.marks)
-            made = make(puts.excerpt_of(record, members + sums + marked))
-            return made, puts.resets_after(record, decode_record(made[1]), as_marks, replaced)
+            reset_tops = puts.kept_as_marks(record, kept, actor)
+            sums = puts.removed_sums(pages, record, replaced, actor, reset_tops)
+            observed = puts.for_marks(pages, record, kept, sums, () if context is None else context.marks)
+            made = make(puts.excerpt_of(record, members + sums + observed))
+            return made, puts.resets_after(record, decode_record(made[1]), reset_tops, replaced)
 
-        # The put's own sums need no marks. It continues the actor in the marker, unless elements of that actor stay.
+        # The put's own shards need no observed resets. It continues the marker's actor, unless elements of that actor
+        # stay.
         trees = puts.trees_of(record)
         has_sums = sum([foreign_sums(top, marker) for top in trees]) < puts.sums_in(trees)
         if has_sums and not any([writer[0] == marker for top in kept for writer in paged_in(top).writers]):  # noqa: C419
-            made, marks = made_by(marker)
+            made, resets = made_by(marker)
             if made[2] == marker and decode_record(made[1]).clock.get(marker) != record.clock.get(marker):
-                return self._stored(pages, made, stored, marks)
-        made, marks = made_by(ACTOR_MAX)
-        return self._stored(pages, made, stored, marks)
+                return self._stored(pages, made, stored, resets)
+        made, resets = made_by(ACTOR_MAX)
+        return self._stored(pages, made, stored, resets)
 
     def _second_round(self, key: bytes, found: Previous, first: FirstRound, last_write_wins: bool) -> Coordinated:
-        """The members that stay are those of writers whose members the first round has kept, and those that no replica
-        has told of."""
+        """The put's second round. It leaves the members that no replica has reported, and those of actors whose members
+        the first round has left."""
         body, told, reset = first
         versions, sent = self._new_versions, decode_record(body)
         here = found[0] or sent
@@ -138,19 +141,20 @@ class PagedPuts:
         )
 
     def _after(self, pages: PageSet, record: Record, reset: Record) -> Record:
-        """`record` with the marks of `reset`, and only the members that stay. The merge marks their sums."""
+        """`record` with the reset trees of `reset`, and only the members that survive it. The merge resets their
+        shards."""
         merged = self._store.synced(pages.key, record, reset)
         members = puts.trees_of(_paged(pages, merged, layout.fanout_of(reset)))
-        marks = mark_trees.synced_trees(record, Record({}, [], reset.elements), record.elements)
-        return puts.with_members(record, (*marks, *members))
+        resets = mark_trees.synced_trees(record, Record({}, [], reset.elements), record.elements)
+        return puts.with_members(record, (*resets, *members))
 
     def _pages(self, key: bytes) -> PageSet:
         pages = self._store.of(key)
         pages.selections = self._store.selections(key)
         return pages
 
-    def _stored(self, pages: PageSet, made: Coordinated, kept: list[Element], marks: Elements) -> Coordinated:
-        record = puts.whole(pages, decode_record(made[1]), kept, marks)
+    def _stored(self, pages: PageSet, made: Coordinated, kept: list[Element], resets: Elements) -> Coordinated:
+        record = puts.whole(pages, decode_record(made[1]), kept, resets)
         self._store.commit(pages, record)
         return _with_record(made, record)
 

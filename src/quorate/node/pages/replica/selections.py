@@ -1,6 +1,6 @@
-"""Makes long selections (`node.pages.selections`) in steps, and keeps the last ones of each key to build on.
+"""Makes long selections (`node.pages.selections`) in steps, and keeps each key's latest ones to build on.
 
-Their pages are stored like any others, but no record names them. The collector removes them when they are unused.
+Their pages are stored like any others, but no record refers to them. The collector removes them once they are unused.
 """
 
 from __future__ import annotations
@@ -29,20 +29,21 @@ _Reply = Callable[[Failure | None], None]
 
 
 class Selector:
-    """Of one node."""
+    """Runs one selection at a time for each key, and queues the others."""
 
     def __init__(
         self, ports: Ports, store: PageStore, fetch: Callable[[PageSet, Sequence[bytes]], Awaitable[Failure | None]]
     ) -> None:
-        """`fetch` adds pages from other nodes to a set."""
+        """`fetch` adds missing pages from other nodes to a `PageSet`."""
         self._ports = ports
         self._store = store
         self._fetch = fetch
         self._waiting: dict[bytes, deque[tuple[LongSelection, _Reply]]] = {}
-        """Storage key → its requests. The first is under way, and the others can usually build on its result."""
+        """The queue of each storage key. Its first request is running, and the others can usually build on that
+        result."""
 
     def select(self, wanted: LongSelection, reply: _Reply) -> None:
-        """Add the selection to `wanted.pages`."""
+        """Make the selection, add it to `wanted.pages`, and call `reply` with None or a failure."""
         key = wanted.pages.key
         waiting = self._waiting.get(key)
         if waiting is not None and len(waiting) < CHANGES_WAITING_MAX:
@@ -104,12 +105,13 @@ class Selector:
                 pages.fetched, pages.fetched_bytes = {}, 0
                 await pause(self._ports, 0)
             else:
-                pages.misses = 0  # Otherwise each fetch would bring more and more pages that were not asked for.
+                pages.misses = 0  # Without this, each fetch would prefetch more and more pages.
                 if failure := await self._fetch(pages, missing.ids):
                     return failure
         self._store.save(pages, SELECTING, [*edit.roots, *sources])
         return top, edit.top
 
     def _stored_roots(self, key: bytes, tops: Iterable[Element | None]) -> list[bytes]:
-        """A node that is no replica does not store the source of a selection."""
+        """The roots of those `tops` that are stored here. A node that is not a replica does not store a selection's
+        source."""
         return [root for top in tops if top is not None for root in roots_of((top,)) if self._store.keeps(key, root)]

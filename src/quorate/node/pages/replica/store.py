@@ -1,11 +1,11 @@
-"""The pages of this node's large collections (`core.pages`). Each storage key has its own.
+"""Stores the pages of this node's large collections, separately for each storage key.
 
-The latest pages of a busy key are only in its log (`page_logs`). To other modules, these count as stored.
+The latest pages of a busy key are only in its log (`page_logs`). To other modules, they count as stored.
 
 Invariants:
 - If a page is stored, so are all pages below it. Children are written first, and parents are removed first.
-- A record or hint is stored only if its roots are, so a root is all that has to be checked.
-- `page_collector` and `page_writer` in `node.healing` remove a page only if nothing has used it for `PAGES_KEPT_MS`.
+- A record or hint is stored only if its roots are. So checking a root is enough.
+- `collector` and `writer` remove a page only if nothing has used it for `PAGES_KEPT_MS`.
 """
 
 from __future__ import annotations
@@ -49,31 +49,31 @@ from quorate.storage.commit_queue import CommitQueue
 log: Final = logging.getLogger(__name__)
 
 _CACHED_PAGE_BYTES: Final = 300
-"""What Python takes for an entry beside the page."""
+"""The memory that Python needs for a cache entry, in addition to the page."""
 _YOUNG_ROWS_MAX: Final = 8_192
 _URGENT: Final = 1 << 62
-"""As `PageStore.written`: the collector should check the key's pages soon."""
+"""A value for `PageStore.written` that makes the collector check the key's pages soon."""
 _WAITS_MAX: Final = 4
 _MERGING: Final = -1
 _MERGED: Final = -2
-"""The holders of the trees of a long merge that is under way, and of the last finished one."""
+"""The holders (`PageStore.hold`) of the trees of a running long merge, and of the last finished one."""
 SELECTING: Final = -3
 _SELECTED: Final = -4
-"""The same for selections."""
+"""The holders of the trees of a running selection, and of the finished ones."""
 CONFLICT: Final = -5
-"""This holder and those below it: passes for the replies to contested puts."""
+"""This holder and the lower ones are for the passes that `conflicts` runs."""
 
 
 class Guard:
-    """The pages of one key that were used since a collection of its pages began."""
+    """The pages of one key that have been used since its garbage collection began, and must survive it."""
 
     __slots__ = ("added", "roots")
 
     def __init__(self, roots: Iterable[bytes]) -> None:
         self.roots = dict.fromkeys(roots)
-        """These stay, with all pages below them."""
+        """The roots of trees that must survive whole."""
         self.added: set[bytes] = set()
-        """These stay. Each page below them was written too, or belongs to one of `roots`."""
+        """Pages written since. Each of their children is also in this set, or belongs to one of `roots`."""
 
 
 def _ignore(*arguments: object) -> None:
@@ -89,56 +89,55 @@ def _never(key: bytes) -> bool:
 
 
 class PageStore:
-    """Every method may raise `StorageError`."""
+    """Reads, caches and writes pages, and protects those in use from collection. Every method may raise
+    `StorageError`."""
 
     def __init__(self, commits: CommitQueue, clock: Clock, count: Callable[[str], None]) -> None:
         self._commits = commits
         self._clock = clock
         self._count = count
         self._cache: OrderedDict[bytes, tuple[bytes, Rows | None]] = OrderedDict()
-        """Id → a page of any key, encoded and perhaps decoded. It need not be stored here."""
+        """Pages of any key by id, encoded and perhaps decoded. A cached page is not necessarily stored."""
         self._cached_bytes = 0
         self._find_cached: Callable[[bytes], bytes | None] = self.cached
         self.logs = PageLogs(commits)
         self._on_read: Callable[[bytes, bytes], None] = self.logs.use
         self._early: deque[PagesPush] = deque(maxlen=PAGE_ENTRIES_WAITING_MAX)
-        """Entries of peers that build on trees which are not here yet."""
+        """Peers' log entries that build on trees which this node does not have yet."""
         self.may_log: Callable[[bytes], bool] = _never
-        """`node.pages.replica.transfer.PageTransfer.may_log`"""
+        """`PageTransfer` sets this and the other callbacks that need the network."""
         self._last_roots: dict[bytes, list[bytes]] = {}
-        """Storage key → the roots of its last record, while they are stored. The next write builds on them."""
+        """For each storage key, the roots of its last record, known to be stored. The next write builds on them."""
         self._young_rows = 0
         self.on_rows_cached: Callable[[], None] = _ignore
         """Called whenever the cache has gained another `_YOUNG_ROWS_MAX` decoded rows."""
         self.guards: dict[bytes, Guard] = {}
         self.written: dict[bytes, int] = {}
-        """Storage key → bytes of pages that were written since the last collection."""
+        """For each storage key, the bytes of pages written since its last garbage collection."""
         self.on_written: Callable[[], None] = _ignore
         self.fetch: Callable[[bytes, Sequence[bytes], int, Callable[[bool], None]], None] = _ignore
-        """`node.pages.replica.transfer.PageTransfer.fetch`"""
         self._staged: dict[bytes, tuple[dict[bytes, None], float]] = {}
-        """Storage key → trees that no record names yet, and until when they stay."""
+        """For each storage key, the trees that no record refers to yet, and until when they are kept."""
         self.defer: Callable[[int, PeerMessage, float, PagesMissing], None] = _ignore
-        """Fetch the pages that a member's message needs, and deliver it again. The number is its age."""
+        """Fetches the pages that a member's message needs, and then delivers it again. The number is the message's
+        age."""
         self.supply: Callable[[PagesMissing, int, Callable[[bool], None]], None] = _ignore
-        """`node.pages.replica.transfer.PageTransfer.supply`"""
         self.select: Callable[[LongSelection, Callable[[Failure | None], None]], None] = _ignore
-        """`node.pages.replica.selections.Selector.select`"""
         self.own_record: Callable[[bytes], Record | None] = _no_record
-        """The record into which those of peers are merged."""
+        """Returns this node's record of a storage key, into which peers' records are merged."""
         self._held: dict[bytes, dict[int, tuple[list[bytes], float]]] = {}
-        """Storage key → holder → the trees that it works on, and until when they stay."""
+        """For each storage key and holder, the trees that the holder works on, and until when they are kept."""
         self._merges: dict[bytes, Merge] = {}
-        """Storage key → its last long merge."""
+        """The last long merge of each storage key."""
         self._merging: set[bytes] = set()
         self._selections: dict[bytes, Selections] = {}
-        """Storage key → its last long selections."""
+        """The last long selections of each storage key."""
 
     def of(self, key: bytes) -> PageSet:
         return PageSet(key, partial(self._rows, key), self._find_cached, self._on_read)
 
     def encoded(self, key: bytes, page: bytes) -> bytes | None:
-        """The stored page, checked."""
+        """The bytes of a stored or logged page, verified against its id. None if it is absent or damaged."""
         own = self.logs.by_key.get(key)
         if own is None or page not in own.pages:
             return self._in_engine(key, page)
@@ -163,7 +162,8 @@ class PageStore:
         self._restore(key, [page])
 
     def restore(self, error: StorageError) -> None:
-        """A write has failed. If pages were missing below a stored root, fetch them, and check the others."""
+        """Call this when a write fails. If pages below a stored root were missing, it fetches them, and has the rest
+        checked."""
         if isinstance(error, PagesMissing):
             self._restore(error.pages.key, error.ids)
 
@@ -211,7 +211,7 @@ class PageStore:
             self.on_rows_cached()
 
     def keeps(self, key: bytes, root: bytes) -> bool:
-        """True if this tree is stored. Then it stays for `PAGES_KEPT_MS` at least."""
+        """True if the tree `root` is stored. It is then kept for at least `PAGES_KEPT_MS`."""
         if not self.logs.has(key, root) and self._commits.get(page_key(key, root)) is None:
             self._note_absent(key, root)
             return False
@@ -226,12 +226,13 @@ class PageStore:
             self.logs.need(key, [root])
 
     def begin_guard(self, key: bytes, roots: list[bytes]) -> None:
-        """The collector marks these trees later, so they must outlast the log."""
+        """Start protecting the key's trees in use. The collector marks `roots` later, so they must outlast the log."""
         self.guards[key] = Guard(roots)
         self.logs.need(key, roots)
 
     def _missing(self, key: bytes, roots: Iterable[bytes]) -> list[bytes]:
-        """`keeps` these trees, and returns those that are not stored. For most writes, it needs no read."""
+        """Those of `roots` that are not stored. The others are protected, as by `keeps`. For most writes, this needs no
+        read."""
         missing, known = [], self._last_roots.get(key)
         for root in roots:
             if known is not None and root in known:
@@ -241,7 +242,7 @@ class PageStore:
         return missing
 
     def _note_stored(self, key: bytes, roots: list[bytes]) -> None:
-        self._last_roots[key] = roots[-2:]  # Those of members come last.
+        self._last_roots[key] = roots[-2:]  # The trees of members come last.
         if len(self._last_roots) > PAGED_KEYS_NOTED_MAX:
             self._last_roots.clear()
 
@@ -255,14 +256,14 @@ class PageStore:
             raise PagesMissing(self.of(key), missing)
 
     def require(self, key: bytes, record: Record) -> None:
-        """Raise `PagesMissing` unless `record` can be stored."""
+        """Raise `PagesMissing` unless all trees of `record` are stored."""
         roots = roots_of(record.elements)
         self._require(key, roots)
         if roots:
             self._note_stored(key, roots)
 
     def lacking(self, key: bytes, body: bytes) -> PagesMissing | None:
-        """What `require` or `require_short_merge` would raise for an encoded record."""
+        """The error that `require` or `require_short_merge` would raise for an encoded record, or None."""
         if not may_be_paged(body):
             return None
         try:
@@ -272,11 +273,11 @@ class PageStore:
         except PagesMissing as missing:
             return missing
         except msgspec.DecodeError:
-            pass  # The code that uses the record reports it.
+            pass  # The code that uses the record will report this.
         return None
 
     def require_short_merge(self, key: bytes, record: Record) -> None:
-        """Raise `LongMerge` if a merge of `record` with this node's would hold up the node."""
+        """Raise `LongMerge` if merging `record` into this node's would block the event loop."""
         own = self.own_record(key)
         if own is not None and own != record and (key in self._merging or self._is_long(key, own, record)):
             raise LongMerge(self.of(key), roots_of(record.elements), record)
@@ -288,10 +289,10 @@ class PageStore:
             steps = merging(self.of(key), own, record, self._last_merge(key))
             return next(islice(steps, SHORT_MERGE_STEPS, None), None) is not None
         except PagesMissing:
-            return False  # The merge itself restores the damaged page.
+            return False  # The merge itself will restore the damaged page.
 
     async def prepare_merge(self, key: bytes, record: Record, pause: Callable[[], Wait[None]]) -> bool:
-        """Merge `record` with this node's in steps, and remember the result for `synced`. False: that has failed."""
+        """Merge `record` with this node's in steps, and keep the result for `synced`. Returns False if that fails."""
         self._merging.add(key)
         try:
             own = self.own_record(key)
@@ -320,13 +321,13 @@ class PageStore:
         return merge
 
     def _last_merge(self, key: bytes) -> Merge | None:
-        """If its trees are still held."""
+        """The key's last long merge, if its trees are still held."""
         if key in self._merges and _MERGED not in self._holders(key):
             del self._merges[key]
         return self._merges.get(key)
 
     def selections(self, key: bytes) -> Selections:
-        """A copy of those whose trees are still held."""
+        """A copy of the key's last selections, if their trees are still held."""
         return dict(self._selections.get(key, {})) if _SELECTED in self._holders(key) else {}
 
     def keep_selections(self, key: bytes, selections: Selections, roots: list[bytes]) -> None:
@@ -337,17 +338,18 @@ class PageStore:
             del self._selections[next(iter(self._selections))]
 
     def defers(self, member: int, message: PeerMessage, age_ms: float, key: bytes, body: bytes) -> bool:
-        """True if the record in `message` needs pages or a long merge. The message comes again when it is ready."""
+        """True if the record `body` in `message` needs pages or a long merge. The message is delivered again when it is
+        ready."""
         try:
             missing = self.lacking(key, body)
         except StorageError:
-            return True  # The message is lost.
+            return True  # Drop the message.
         if missing is not None:
             self.defer(member, message, age_ms, missing)
         return missing is not None
 
     def fetched(self, member: int, key: bytes, body: bytes) -> Wait[bool]:
-        """Wait until a record from `member` can be merged. False: its pages could not be fetched."""
+        """Wait until a record from `member` can be merged. The result is False if its pages could not be fetched."""
 
         def start(resume: Callable[[bool], None], waits: int = 0) -> None:
             try:
@@ -363,7 +365,7 @@ class PageStore:
         return Wait(start)
 
     def save(self, pages: PageSet, holder: int, roots: list[bytes]) -> int:
-        """Store the pages that were made for unfinished work, and `hold` its trees. Returns their size."""
+        """Store the new pages of unfinished work, and `hold` its trees. Returns the size of those pages."""
         sources, ids, new = self._new_pages(pages, roots)
         made = [one.encoded for one in new]
         self.put_all(pages.key, ids, made, sources)
@@ -372,7 +374,7 @@ class PageStore:
         return sum(map(len, made))
 
     def hold(self, key: bytes, holder: int, roots: list[bytes]) -> None:
-        """Keep these trees for `PAGES_STAGED_MS`, in place of the last ones of `holder`."""
+        """Keep the trees `roots` for `PAGES_STAGED_MS`, in place of those that `holder` held before."""
         holders = self._holders(key)
         holders[holder] = (roots, self._clock.monotonic_ms() + PAGES_STAGED_MS)
         self._held.pop(key, None)
@@ -385,7 +387,8 @@ class PageStore:
         return {holder: held for holder, held in self._held.get(key, {}).items() if now_ms <= held[1]}
 
     def stage(self, key: bytes, roots: Iterable[bytes], instead_of: Iterable[bytes]) -> None:
-        """Keep these trees for `PAGES_STAGED_MS`, though no record names them yet."""
+        """Keep the trees `roots` for `PAGES_STAGED_MS`, although no record refers to them yet, and release
+        `instead_of`."""
         staged = self._staged.pop(key, ({}, 0.0))[0]
         for root in instead_of:
             staged.pop(root, None)
@@ -401,14 +404,14 @@ class PageStore:
         return [*self._staged[key][0], *held] if key in self._staged else held
 
     def take_restored(self, key: bytes, encoded: bytes) -> None:
-        """Store a page of a backup, after its children. Raises `PagesMissing`, `msgspec.DecodeError`."""
+        """Store a page from a backup, whose children must be stored. Raises `PagesMissing`, `msgspec.DecodeError`."""
         children, page = children_in(encoded), id_of(encoded)
         self._require(key, children)
         self.put_all(key, [page], [encoded], children)
         self.stage(key, [page], children)
 
     def commit(self, pages: PageSet, record: Record) -> PagesPush | None:
-        """Queue the pages that were made for `record`. Returns them for the nodes that are sent the record next."""
+        """Queue the new pages of `record`. Returns the message to send ahead of the record, if they fit into one."""
         key, own = pages.key, roots_of(record.elements)
         roots = own + pages.shown
         if not roots:
@@ -425,13 +428,13 @@ class PageStore:
         return PagesPush(key, sources, made) if made and fits else None
 
     def _new_pages(self, pages: PageSet, roots: list[bytes]) -> tuple[list[bytes], list[bytes], list[Made]]:
-        """The roots of the stored trees that these trees build on, and their new pages with their ids."""
+        """The roots of the stored trees that `roots` build on, the ids of their new pages, and those pages."""
         sources = list(pages.sources)
         for root in roots:
             if root not in pages.made and root not in sources:
                 sources.append(root)
         self._require(pages.key, sources)
-        while pages.replaced:  # Otherwise old versions would push the pages in use out of the cache.
+        while pages.replaced:  # Evict replaced pages, or they would push pages in use out of the cache.
             self._forget(pages.replaced.pop())
         ids, new = pages.made_below(roots), []
         for page in ids:
@@ -441,7 +444,7 @@ class PageStore:
         return sources, ids, new
 
     def _entry_of(self, key: bytes, ids: list[bytes], new: list[Made]) -> bytes:
-        """Empty if these pages are better stored at once."""
+        """A log entry for the new pages, or b"" if they should be stored directly."""
         if not 0 < len(ids) <= ENTRY_PAGES_MAX or not self.may_log(key):
             return b""
         size_bytes, has_patch = 0, False
@@ -459,7 +462,8 @@ class PageStore:
         self._note_written(key, 0)
 
     def take(self, push: PagesPush) -> None:
-        """Store what a peer has made, if it builds on trees that are here. Otherwise it may save a fetch."""
+        """Store the pages that a peer has pushed, if this node has the trees that they build on. Otherwise only cache
+        them."""
         key, sources, entry = push.key, push.sources, push.entry
         if self._missing(key, sources):
             for encoded in push.pages:
@@ -476,7 +480,8 @@ class PageStore:
                 self.put_all(key, list(built), list(built.values()), sources)
 
     def take_early(self, key: bytes) -> None:
-        """Trees of `key` have been fetched. Without the entries that follow them, a replica might never catch up."""
+        """Retry the waiting log entries of `key` after a fetch. Without them, a replica of a busy key might never catch
+        up."""
         for _ in range(len(self._early)):
             push = self._early.popleft()
             if push.key == key:
@@ -485,7 +490,8 @@ class PageStore:
                 self._early.append(push)
 
     def put_all(self, key: bytes, ids: list[bytes], pages: list[bytes], below: list[bytes]) -> None:
-        """Store pages, children first. Their other children are in the trees `below`, which the caller `keeps`."""
+        """Store `pages`, children first. Their other children must be in the trees `below`, which the caller
+        `keeps`."""
         if not ids:
             return
         prefix, size_bytes = page_key(key), 0
@@ -507,11 +513,11 @@ class PageStore:
         if written is not None:
             return
         if len(self.written) > PAGED_KEYS_NOTED_MAX:
-            del self.written[next(iter(self.written))]  # The collector's walk still finds it.
+            del self.written[next(iter(self.written))]  # The collector's slow walk will still find that key.
         self.on_written()
 
     def store_needed(self, key: bytes) -> None:
-        """Move one needed page from the key's log to the engine. Its logged children become needed."""
+        """Move one needed page from the key's log to the engine. Its logged children then become needed."""
         own = self.logs.by_key[key]
         page = own.needed.popitem()[0]
         try:
@@ -530,7 +536,7 @@ class PageStore:
         self._note_written(key, len(encoded))
 
     def remove_sealed(self, key: bytes, count: int) -> None:
-        """At most `count` entries of the key's log."""
+        """Remove up to `count` sealed entries from the key's log."""
         self._last_roots.pop(key, None)
         self.logs.remove_sealed(key, count)
 
@@ -539,7 +545,7 @@ class PageStore:
         self._commits.queue(page_key(key, page), None)
 
     def synced(self, key: bytes, left: Record, right: Record) -> Record:
-        """`sync` of two records of `key`, whose pages are here. The pages of the result are stored."""
+        """Merge two records of `key`, whose pages must be here, and store the new pages of the result."""
         if not is_paged(left) and not is_paged(right):
             return sync(left, right)
         pages = self.of(key)

@@ -1,9 +1,8 @@
-"""Moves pages between nodes. Messages carry only the small record of a large collection.
+"""Moves pages between nodes. The other messages carry only the small record of a large collection.
 
-A writer sends its new pages ahead of the record, so usually the receiver has them all. Otherwise the message waits
-while the receiver fetches the pages that it lacks, a batch at a time. To the protocols, that is a slow network. If the
-message expires meanwhile, the pages stay, and the next message about the key finds them. A message waits in the
-same way while a long merge is prepared.
+A writer sends its new pages ahead of the record, so the receiver usually has them all. Otherwise the message waits
+while the receiver fetches the missing pages in batches, or prepares a long merge. To the other protocols, this looks
+like a slow network. If the message times out, the pages stay for the next message about the key.
 """
 
 from __future__ import annotations
@@ -46,15 +45,16 @@ log: Final = logging.getLogger(__name__)
 
 _GONE: Final = Failure("unavailable", "no replica has sent a part of the collection; it may have changed meanwhile")
 _PATIENT_MISSES: Final = 3
-"""A reader that misses pages more often fetches others as well, twice as many each time."""
+"""After this many misses, a reader also prefetches other pages, twice as many each time."""
 _PREFETCHED_DOUBLINGS_MAX: Final = 10
 
 _Fetch = tuple[Sequence[bytes], int, Callable[[bool], None], Record | None]
-"""The roots, the member to ask first (0: any), the callback, and a record whose long merge is to be prepared."""
+"""A queued fetch: the roots, the member to ask first (0: any), the callback, and a record whose long merge to
+prepare."""
 
 
 class PageTransfer:
-    """Of one node."""
+    """Serves this node's pages to peers, and fetches the pages that it lacks."""
 
     def __init__(
         self, ports: Ports, read_only_mode: ReadOnlyMode, view: NodeView, peers: Peers, store: PageStore
@@ -65,9 +65,9 @@ class PageTransfer:
         self._peers = peers
         self._store = store
         self._waiting: dict[bytes, deque[_Fetch]] = {}
-        """Storage key → its fetches. The first is under way."""
+        """The queue of fetches for each storage key. The first one is running."""
         self.fetching: dict[bytes, dict[bytes, None]] = {}
-        """Storage key → the trees that the fetch under way has completed."""
+        """For each storage key, the subtrees that its running fetch has completed."""
         self._disconnections: dict[int, int] = {}
         store.may_log = self.may_log
         store.defer = self._defer
@@ -78,13 +78,14 @@ class PageTransfer:
         peers.dispatch.register({PagesAsk: self._on_ask, PagesReply: peers.dispatch.on_reply})
 
     def on_disconnected(self, member: int) -> None:
-        """Its messages that wait are lost, like those in the connection."""
+        """Drop the waiting messages from `member`, as if they had been lost with the connection."""
         self._disconnections[member] = self._disconnections.get(member, 0) + 1
 
     # --- sending ---
 
     def may_log(self, key: bytes) -> bool:
-        """Another region often lacks the base of a patch, because it merges writes in another order."""
+        """True if the pages of `key` may be logged. Other regions merge writes in another order, and often lack a
+        patch's base."""
         return not self._view.placement_of(key).far
 
     def _on_ask(self, member: int, message: PagesAsk, age_ms: float) -> None:
@@ -93,7 +94,7 @@ class PageTransfer:
         try:
             for root in message.roots:
                 self._store.keeps(key, root)
-            for page in wanted:  # It grows.
+            for page in wanted:  # The list grows during the loop.
                 encoded = self._store.encoded(key, page)
                 if encoded is None:
                     continue
@@ -136,7 +137,8 @@ class PageTransfer:
         self.supply(missing, member, done)
 
     def supply(self, missing: PagesMissing, member: int, done: Callable[[bool], None]) -> None:
-        """Fetch the pages, or prepare the merge, that an operation has lacked."""
+        """Fetch the pages, or prepare the merge, for which an operation has raised `missing`. Then call
+        `done(succeeded)`."""
         merged = missing.record if isinstance(missing, LongMerge) else None
         self.fetch(missing.pages.key, missing.ids, member, done, merged)
 
@@ -148,7 +150,8 @@ class PageTransfer:
         done: Callable[[bool], None],
         merged: Record | None = None,
     ) -> None:
-        """Store these trees. One key's fetches run one after the other, because they need nearly the same pages."""
+        """Fetch and store the trees `roots`. Fetches for one key run one at a time, because they need nearly the same
+        pages."""
         waiting = self._waiting.get(key)
         if waiting is not None:
             waiting.append((roots, member, done, merged))
@@ -173,7 +176,7 @@ class PageTransfer:
             if not has_more:
                 del self._waiting[key]
             try:
-                done(fetched)  # Its message is delivered before the next merge makes messages wait.
+                done(fetched)  # Deliver the waiting message before the next merge makes it wait again.
             finally:
                 if has_more:
                     self._ports.scheduler.call_soon(lambda: self._begin(key))
@@ -185,7 +188,8 @@ class PageTransfer:
                 if not self._read_only_mode.reason:
                     self._store.take_early(key)
             except StorageError:
-                self._ports.count("records_not_repaired")  # The records that follow find their pages missing.
+                # The records that follow will find their pages missing, and fetch them.
+                self._ports.count("records_not_repaired")
             return merged is None or await self._store.prepare_merge(key, merged, lambda: pause(self._ports, 0))
 
         run(work(), end)
@@ -220,12 +224,12 @@ class PageTransfer:
             staged.pop(child, None)
 
     def reaches_other_replicas(self, key: bytes) -> bool:
-        """True if there are any, and all are connected."""
+        """True if `key` has other replicas, and all of them are reachable."""
         others = [one for one in self._view.placement_of(key).replicas if one != self._ports.number]
         return bool(others) and all(map(self._peers.usable, others))
 
     def _sources(self, key: bytes, first: int) -> list[int]:
-        """The members that may have pages of `key`."""
+        """The connected members that may have pages of `key`, beginning with `first`."""
         placement = self._view.placement_of(key)
         members = dict.fromkeys([first, *self._peers.in_order(placement.replicas), *placement.all_replicas])
         return [one for one in members if one and one != self._ports.number and self._peers.connected(one)]
@@ -239,7 +243,8 @@ class PageTransfer:
         timeout_ms: int,
         ends: bool = False,
     ) -> dict[bytes, bytes]:
-        """Some of these pages, from the first source that has any. That source moves to the front."""
+        """Download some of the pages `ids` from the first source that has any. That source moves to the front of
+        `sources`."""
         asked, kept = list(ids[:PAGES_ASKED_MAX]), list(roots[:PAGES_ASKED_MAX])
         for member in list(sources):
             reply = await answer(self._peers, member, lambda id_: PagesAsk(id_, key, asked, kept, ends), timeout_ms)
@@ -256,7 +261,7 @@ class PageTransfer:
     def read(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
         if not isinstance(missing, LongSelection):
             run(self._read(missing.pages, missing.ids), reply)
-        elif self._read_only_mode.reason:  # A selection is stored.
+        elif self._read_only_mode.reason:  # Making a selection writes pages.
             reply(Failure("unavailable", f"this node is fenced: {self._read_only_mode.reason}"))
         else:
             self._store.select(missing, reply)
@@ -264,7 +269,7 @@ class PageTransfer:
     async def _read(self, pages: PageSet, ids: Sequence[bytes]) -> Failure | None:
         pages.misses += 1
         sources, timeout_ms = self._sources(pages.key, 0), self._ports.options.request_timeout_ms
-        # Queues are used at their ends, which then take one round trip.
+        # Queues are used at their ends, so fetch both ends in one round trip.
         ends = len(ids) == 1 and pages.misses <= _PATIENT_MISSES
         wanted = [*ids, *_neighbours(pages, ids)]
         while wanted and pages.fetched_bytes <= 2 * COLLECTION_READ_BYTES_MAX:
@@ -286,7 +291,7 @@ class PageTransfer:
 
 
 def _neighbours(pages: PageSet, ids: Sequence[bytes]) -> list[bytes]:
-    """Other missing pages. A script runs again after each miss, so it must not miss them one by one."""
+    """Further missing pages to prefetch. A script restarts after each miss, so it must not miss pages one by one."""
     if pages.misses <= _PATIENT_MISSES:
         return []
     most = 2 << min(pages.misses - _PATIENT_MISSES, _PREFETCHED_DOUBLINGS_MAX)

@@ -1,7 +1,7 @@
-"""Stores the trees that this node builds for large writes (`node.pages.adoption`), and passes them on to the replicas.
+"""Stores the trees that this node builds for large writes (`node.pages.adoption`), and offers them to the replicas.
 
-The replicas fetch a tree while it grows, so the write that adopts it moves no page. A replica that does not keep up is
-left out, and fetches the tree when it gets the record.
+The replicas fetch a tree while it grows, so the write that adopts it moves no pages. A replica that falls behind is
+skipped, and fetches the tree when it gets the record.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from quorate.node.pages.messages import PagesOffer
 from quorate.node.pages.page_set import PageSet
 
 _OFFER_TIMEOUT_MS: Final = PAGES_KEPT_MS // 2
-"""The pages that are being copied must still be there afterwards."""
+"""An offer must end well before the pages that are being copied can be collected."""
 
 
 class TreeBuilder:
@@ -34,7 +34,7 @@ class TreeBuilder:
         self._node = node
         self.fanout = node.ports.options.page_fanout
         self._last: dict[bytes, Dot] = {}
-        """Storage key → the dot of its last tree. With a new actor for each tree, the key's clock would only grow."""
+        """The dot of the last tree for each storage key. A new actor for every tree would make the key's clock grow."""
 
     def begin(self, key: bytes, clock: VersionVector, time: int) -> _NewTree:
         node = self._node
@@ -57,7 +57,7 @@ class TreeBuilder:
             for root in [*pages.roots, *selected]:
                 self._node.storage.pages.keeps(pages.key, root)
         except StorageError:
-            return  # The read that follows reports it.
+            return  # The next read will fail with the same error.
 
 
 class _NewTree:

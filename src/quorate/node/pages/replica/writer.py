@@ -1,7 +1,7 @@
-"""Stores the logged pages that are still needed, and removes their entries (`node.pages.page_log`).
+"""Stores the logged pages that are still needed, and removes their log entries (`node.pages.page_log`).
 
-A round seals the entries of every log, notes the trees that the node holds, and waits for `PAGES_KEPT_MS`. Every tree
-that is used meanwhile is noted too. Then it stores the logged pages of these trees, and removes the sealed entries.
+A round seals the entries of every log, notes the trees that the node holds, and waits for `PAGES_KEPT_MS`. Trees that
+are used during the wait are noted too. Then it stores the logged pages of these trees, and removes the sealed entries.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ log: Final = logging.getLogger(__name__)
 
 _PAUSE_MS: Final = 1.0
 _AT_ONCE: Final = 32
-"""Keys, pages or entries in one turn of the event loop."""
+"""How many keys, pages or entries are handled in one iteration of the event loop."""
 
 
 class PageWriter:
-    """Of one node."""
+    """The background task that empties this node's page logs."""
 
     def __init__(
         self, ports: Ports, store: PageStore, roots_of: Callable[[bytes], list[bytes]], is_on: Callable[[], bool]
     ) -> None:
-        """`roots_of`: the trees that the node holds of a key. It may raise `StorageError`."""
+        """`roots_of` returns the roots of all trees that the node needs for a key. It may raise `StorageError`."""
         self._ports = ports
         self._store = store
         self._logs = store.logs
@@ -56,7 +56,7 @@ class PageWriter:
         try:
             roots = self._roots_of(key) if self._is_on() else []
         except (StorageError, DamagedRecord):
-            roots = list(self._logs.by_key[key].pages)  # Repair may need any of them.
+            roots = list(self._logs.by_key[key].pages)  # Keep all pages, because repair may need any of them.
         self._logs.seal(key, roots)
 
     async def _write(self, key: bytes) -> None:
