@@ -2,10 +2,11 @@
 
     levels     the feature levels at which no node runs any more
     format_1   records, rings and stores of the first release
-    elements      lifetimes of collections and counters of the second release
+    elements   the expiry of collections and counters of the second release
     rings      the migration of a ring from a lower level to `FEATURE_LEVEL_MIN`
-    backups    what a backup of a lower level says about transactions
+    backups    what a backup of a lower level shows about transactions
     startup    the migration of a data directory, when a node starts on it
 
-`startup` belongs to the layer `server`. The other modules are as pure as `core`.
+Read `startup.upgrading` first. Invariant: a conversion depends only on its input, so replicas that convert on their own
+get the same bytes. `startup` belongs to the layer `server`, and the other modules are pure.
 """

@@ -1,4 +1,4 @@
-"""The lifetime of elements that were written at feature level 1: one number for all of them, and no generations.
+"""The expiry of elements that were written at feature level 1: one number for all of them, and no key epochs.
 
 Such records keep their bytes until a client writes the key, because replicas compare them by digest.
 """
@@ -11,7 +11,8 @@ from quorate.storage.element_types import Elements
 
 
 def shared_lifetime(elements: Elements) -> tuple[int, bool]:
-    """The expiry, and whether a command set it. `EXPIRY` holds a number, which is negative if it is the bucket's."""
+    """The expiry of old-form `elements`, and whether a command set it. In `EXPIRY`, a negative number is the
+    bucket's."""
     numbers = [element.value for element in elements_of(elements, EXPIRY) if isinstance(element.value, int)]
     own = [number for number in numbers if number >= 0]
     if own:
@@ -20,7 +21,10 @@ def shared_lifetime(elements: Elements) -> tuple[int, bool]:
 
 
 def counts_on_permanent_string(siblings: list[Sibling], elements: Elements) -> bool:
-    """The second release gave such increments the bucket's `ttl`. If they expired, the number would be set back."""
+    """True if the elements are increments of a string that never expires.
+
+    The second release gave such increments the bucket's TTL. They must not expire, or the number would fall back.
+    """
     if not siblings or siblings[-1].expiry_ms:
         return False
     is_counter = elements[0].name == elements[-1].name == COUNTER

@@ -11,8 +11,8 @@ from __future__ import annotations
 from typing import Final
 
 FIRST_LEVEL: Final = 1
-"""The level of a ring, file or report that names none."""
+"""The level of a ring, file or report that states no level."""
 FORMAT_1_LEVEL: Final = 2
-"""The level of a ring that was converted from data format 1, before it is migrated like any other."""
+"""The level that a ring gets when it is converted from data format 1. It is then migrated like any other."""
 UNTRACED_LEVEL: Final = 2
-"""The one level that had transactions which left no traces (`node.transactions.traces`)."""
+"""The only level at which transactions left no traces (`node.transactions.traces`)."""

@@ -1,19 +1,19 @@
-"""The migration of a ring from a lower feature level to `FEATURE_LEVEL_MIN`.
+"""Migrates a ring from a lower feature level to `FEATURE_LEVEL_MIN`.
 
-`quorate level raise` is a decision of running members. A migration has none, so each member converts its own rings: the
-stored one, its vote on the next, and those in cluster files. The result depends on nothing but the ring, and keeps its
-version. So members that stopped with the same ring get the same bytes, those with an older one learn the newer as
-usual, and a vote that may have been decided is still found. The result must never change once it is released.
+No members are running to agree on the new ring, so each converts its own copies: the stored ring, its vote on the next,
+and those in cluster files. The result depends only on the ring, and keeps its version. So members that stopped with the
+same ring get the same bytes, others learn the newer ring as usual, and a vote that may have been decided is kept. The
+result must never change once it is released.
 
 A migrated ring differs from the original in three fields:
 
     raised_level   `FEATURE_LEVEL_MIN`
     past           empty, because the rings that it named have other digests now
-    migration      marks the cluster as migrated, and names the buckets whose transactions left no traces
+    migration      flags the cluster as migrated, and names the buckets whose transactions left no traces
 
-A plan under way continues. Level 1 chose the deciding regions of a `conflicts=none` bucket among those of both sides of
-a plan, and later levels look at each side alone (`node.membership.regions`). Members therefore fill their replicas
-again, and a plan whose reads would move to other regions is not migrated (`misread_buckets`).
+A membership change in progress continues. Level 1 chose the deciding regions of a `conflicts=none` bucket from both
+sides of a plan, while later levels look at each side alone. So members bootstrap their replicas again, and a plan whose
+reads would move to other regions is not migrated (`misread_buckets`).
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _decode: Final = msgspec.msgpack.Decoder(ClusterMetadata).decode
 
 
 def migrated_ring(value: RingValue) -> RingValue:
-    """`value` at `FEATURE_LEVEL_MIN`; unchanged if it has reached that level. Raises `PeerError`."""
+    """The ring `value` migrated to `FEATURE_LEVEL_MIN`, or unchanged if it has that level. Raises `PeerError`."""
     metadata = _metadata(value)
     if metadata.level >= FEATURE_LEVEL_MIN:
         return value
@@ -62,13 +62,14 @@ def first_ring(metadata: ClusterMetadata, level: int) -> RingValue:
 
 
 def must_fill_again(value: RingValue) -> bool:
-    """True if a member that was filled for the plan in this stored ring may have more replicas after the migration."""
+    """True if the migration may give members more replicas under this ring's plan, so that they must bootstrap
+    again."""
     metadata = _metadata(value)
     return metadata.level == FIRST_LEVEL and len(regions_of(metadata.ring)) > 1
 
 
 def misread_buckets(value: RingValue) -> list[bytes]:
-    """The buckets that a migration would read in other regions than those that have acknowledged their writes."""
+    """The buckets that, after a migration, would be read in other regions than those that acknowledged their writes."""
     metadata = _metadata(value)
     plan = metadata.ring.transition
     if metadata.level != FIRST_LEVEL or plan is None:
@@ -89,8 +90,8 @@ def _untraced(metadata: ClusterMetadata) -> tuple[dict[bytes, int], int]:
         return {}, 0
     tables = [table for table in (metadata.buckets, metadata.former) if table is not None]
     names = [name for table in tables for name, one in table.all_properties().items() if one.serialised]
-    generations = metadata.bucket_epochs
-    buckets = sorted(stored_bucket(name, id) for name in names for id in generations.entry(name).kept())
+    epochs = metadata.bucket_epochs
+    buckets = sorted(stored_bucket(name, id) for name in names for id in epochs.entry(name).kept())
     if DEFAULTS in names or len(set(buckets)) > TRACED_BUCKETS_MAX:
         return {}, metadata.ring.version + 1
     return dict.fromkeys(buckets, ANY), 0

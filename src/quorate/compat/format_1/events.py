@@ -1,7 +1,8 @@
-"""Actors and event numbers of data format 1, renumbered for format 2.
+"""Renumbers the actors and counters of data format 1 for format 2.
 
-Format 1 numbered an actor's events 1, 2, 3. Now each put takes a block of numbers, and a context that covers one number
-covers its block, so an old context would replace siblings that its writer has not seen. Each old event gets a block.
+Format 1 numbered an actor's writes 1, 2, 3. Now each put takes a block of counters, and a context that covers one
+counter covers its block. So each old write gets its own block, or an old context would replace siblings that it has not
+seen.
 
 Format 1 also derived epochs from the clock at a higher rate, which puts them about two months ahead of today's. They
 are moved back, because a member's later epochs must be higher, even if it has lost its disk.
@@ -17,7 +18,7 @@ from quorate.dynamo.versions.record_types import Context, VersionVector
 from quorate.dynamo.versions.version_vectors import BLOCK
 
 _EPOCHS_BACK: Final = 1 << 44
-"""About four years."""
+"""How far old epochs are moved back: about four years."""
 _TWO_FIELDS: Final = 0x92
 """The first byte of a msgpack array of two elements."""
 
@@ -32,7 +33,7 @@ def renumbered_actor(actor: int) -> int:
 
 
 def renumbered_counter(counter: int) -> int:
-    """The first number of the event's block. Only a made-up context can reach the limit."""
+    """The first counter of the block for the old `counter`. Only a forged context can reach the upper limit."""
     return min((counter - 1) * BLOCK, COUNT_MAX - BLOCK) + 1
 
 

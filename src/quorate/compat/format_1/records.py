@@ -1,4 +1,4 @@
-"""Records, hints and storage keys of data format 1."""
+"""Converts the records, hints and storage keys of data format 1."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from quorate.dynamo.versions.record import Record, Sibling, decode_record, encod
 _CHECK_BYTES: Final = 8
 
 _OldSibling = tuple[int, int, int, bytes, str, int, int, int]
-"""Actor, counter, time, value, content type, kind, expiry, operation."""
+"""A sibling of format 1: actor, counter, time, value, content type, kind, expiry and operation id."""
 _decode_record: Final = msgspec.msgpack.Decoder(tuple[dict[int, int], list[_OldSibling]]).decode
 _decode_hint: Final = msgspec.msgpack.Decoder(tuple[int, int, int, bytes]).decode
-"""Time of creation, flags, marker, record."""
+"""A hint of format 1 is its time of creation, its flags, its marker and its record."""
 
 
 def converted_record(body: bytes) -> bytes | None:

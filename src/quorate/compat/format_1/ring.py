@@ -27,12 +27,12 @@ from quorate.node.membership.paxos.ledger import LedgerState
 from quorate.node.membership.paxos.protocol import RingValue
 
 _UNSET = {"conflicts": "siblings", "ttl": 0, "durability": "os", "strict": False}
-"""The defaults of format 1, which no command could change."""
+"""The bucket defaults of format 1, which no command could change."""
 _MEMBER_FIELDS = ("number", "id", "name", "host", "zone", "weight", "peer_address", "client_address", "http_address")
 
 
 def is_format_1(value: RingValue) -> bool:
-    """True for a ring of format 1, which had the defaults of buckets beside their table."""
+    """True for a ring of format 1, which is recognised by its field `defaults`."""
     try:
         return "defaults" in msgspec.msgpack.decode(value.body, type=dict[str, msgspec.Raw])
     except (ValueError, RecursionError):
@@ -54,10 +54,8 @@ def converted_ring(value: RingValue, secret: bytes) -> RingValue:
 
 
 def founding_ring(ring: Ring, secret: bytes) -> RingValue:
-    """What `converted_ring` makes of a cluster's first ring, which cluster files of format 1 hold only in part.
-
-    Raises `PeerError`.
-    """
+    """The converted first ring of a cluster, rebuilt from the part that cluster files of format 1 hold. Raises
+    `PeerError`."""
     numbers = sorted(member.number for member in ring.members)
     old = {
         "cluster_id": ring.cluster_id,
@@ -85,7 +83,8 @@ def with_rings(state: LedgerState, change: Callable[[RingValue], RingValue]) -> 
 
 
 def has_derived_key(value: RingValue, secret: bytes) -> bool:
-    """True if `value` has just the pair that the upgrade derives from `secret`, so it has never been rotated."""
+    """True if the ring's only membership key is the one derived from `secret`, which means that it was never
+    rotated."""
     return [pair.membership_key for pair in of_value(value).secrets] == [_key(value.cluster_id, secret)]
 
 
@@ -123,7 +122,8 @@ def _settings(properties: dict[str, Any], copies: int) -> dict[str, Any]:
 
 
 def _spelling(secret: bytes) -> str:
-    """The secret as a configuration has it. Nodes may have spelled it differently, so the bytes decide."""
+    """The secret as text for a configuration. It is derived from the bytes, because nodes may have spelled it
+    differently."""
     text = secret.decode(errors="replace")
     try:
         bytes.fromhex(text)

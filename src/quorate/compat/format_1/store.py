@@ -33,14 +33,14 @@ from quorate.storage.envelope import digest_of, pack, unpack
 
 LEDGER_KEY: Final = b"ring"
 END: Final = b"\xff" * 4
-"""Above every key of every space."""
+"""A key that sorts after every key of every space."""
 BATCH_OPERATIONS_MAX: Final = 4096
 BATCH_BYTES_MAX: Final = 4 * MIB
 
 _KEPT: Final = (LEDGER_KEY, b"filling", b"filled")
-"""The documents that mean the same in both formats. Hash trees are rebuilt, and epochs begin anew."""
+"""The documents that mean the same in both formats. Hash trees are rebuilt, and epochs start afresh."""
 _COLLECT_QUIET_MS: Final = 180_000
-"""In format 1, the time from the proof of a collection to the removal."""
+"""How long format 1 waited between proving that tombstones could be collected and removing them."""
 
 
 def ledger_of(stored: bytes | None, secret: bytes) -> LedgerState | None:
@@ -106,11 +106,11 @@ def _documents(
 
 
 def _stamps(engine: Engine, last_number: int, grace_ms: int) -> tuple[int, int] | None:
-    """The collection stamps (confirmed, collected) that follow from the store's last sign of life and last collection.
+    """The store's tombstone collection stamps (confirmed, collected), from when it last ran and last collected.
 
     Format 1 collected tombstones without asking fallbacks, and let hints expire after half of `grace` instead. So a
-    store that has been down for longer while others collected may hold values that were deleted. With these stamps it
-    finds that out from the others. If all nodes were down together, none has missed anything.
+    store that was down for longer, while others collected, may hold deleted values. These stamps let it find that out
+    from the others. If all nodes were down together, none has missed anything.
     """
     alive_ms, collected_ms = (
         int.from_bytes(_opened(engine.get(Space.META, key)), "big") for key in (b"alive", b"collected")
@@ -164,7 +164,7 @@ class _Data:
             self._on_batch(self._count)
 
     def _moved(self, removal: WriteOperation, old_key: bytes, body: bytes) -> bool:
-        """Move the record if its key belongs to another partition now; false if it does not.
+        """Move the record if its key now belongs to another partition. Returns False if it does not.
 
         The new replicas may be other nodes. They get hints, which are delivered as soon as they connect.
         """

@@ -62,7 +62,7 @@ def holds(directory: DataDirectory) -> bool:
 
 
 def convert(directory: DataDirectory, upgrade: Conversion) -> None:
-    """Raises `StartupError`."""
+    """Convert `directory` as `plan` has prepared it. Raises `StartupError`."""
     try:
         if _has_old_store(directory):
             _convert_store(directory.store_path, upgrade)
@@ -83,7 +83,7 @@ def convert(directory: DataDirectory, upgrade: Conversion) -> None:
 def plan(configuration: NodeConfiguration, directory: DataDirectory, standing: Standing) -> Conversion:
     """Plan the conversion without writing anything. Raises `StartupError` if it is not possible."""
     identity, cluster = standing.identity, standing.founding
-    # The order in which format 1 chose its secret. It did not store one that came from the configuration.
+    # Choose the secret in the same order as format 1, which did not store a configured secret.
     named = given_cluster(configuration) or read_cluster_file(directory.cluster_path) or cluster
     secret = configuration.secret or named.secret
     own = read_cluster_file(directory.cluster_path, secret)
@@ -102,7 +102,7 @@ def plan(configuration: NodeConfiguration, directory: DataDirectory, standing: S
 
 
 def correct_secret(configuration: NodeConfiguration, directory: DataDirectory) -> None:
-    """Derive the key again if the node has the key of its upgrade, and is now started with another secret."""
+    """Derive the membership key again if it comes from the upgrade, and the node is now started with another secret."""
     kept = read_cluster_file(directory.cluster_path)
     if kept is None or not _has_upgrade_key(kept):
         return
@@ -159,13 +159,13 @@ def _is_old_file(path: Path) -> bool:
 
 def _has_old_store(directory: DataDirectory) -> bool:
     store = directory.store_path
-    with contextlib.suppress(OSError):  # Opening the store reports it.
+    with contextlib.suppress(OSError):  # Opening the store will report the error.
         return (store / _REACH_NAME).exists() or (read_marker_fields(store) or {}).get("format") == 1
     return False
 
 
 def _stored_ring(directory: DataDirectory, secret: bytes) -> RingValue | None:
-    """Read the whole store, so that damage is found before anything is converted; returns its ring in format 2."""
+    """The store's ring in format 2. It reads the whole store, to find any damage before the conversion begins."""
     from quorate.adapters.storage.snapshot import Snapshot  # noqa: PLC0415 - the memory engine does without RocksDB
 
     database = directory.store_path / "rocksdb"
@@ -190,7 +190,7 @@ def _stored_ring(directory: DataDirectory, secret: bytes) -> RingValue | None:
 
 
 def _with_ring(cluster: ClusterFile, identity: Identity, ring: RingValue) -> ClusterFile:
-    """`cluster` with the store's ring. Format 1 left the file at the ring with which the node began."""
+    """`cluster` with the store's ring. Format 1 never updated the ring in the cluster file."""
     if ring.cluster_id != identity.cluster_id:
         raise PeerError("its store belongs to another cluster than its identity.json")
     members = {member.number: member for member in of_value(ring).ring.members}
@@ -204,7 +204,7 @@ def _with_ring(cluster: ClusterFile, identity: Identity, ring: RingValue) -> Clu
 
 
 def _convert_store(path: Path, upgrade: Conversion) -> None:
-    (path / _REACH_NAME).touch()  # It marks the store as old until the upgrade is complete.
+    (path / _REACH_NAME).touch()  # This file flags the store as old until the upgrade is complete.
     sync_directory(path)
     _convert_marker(path)
     engine = _engine(path)
@@ -225,7 +225,7 @@ class _OldMarker(msgspec.Struct):
 
 
 def _convert_marker(path: Path) -> None:
-    """After an unclean stop the store counts as possibly missing writes, and is compared with the other replicas."""
+    """Convert the store's shutdown marker. After an unclean stop, the store counts as possibly missing writes."""
     fields = read_marker_fields(path)
     if fields is not None and fields.get("format") == 1:
         old = msgspec.convert(fields, _OldMarker)

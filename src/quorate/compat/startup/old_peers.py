@@ -29,7 +29,7 @@ _NODE_ID: Final = "0" * 32
 
 
 def levels_at(addresses: Sequence[str], cluster_id: str, tls: PeerTls) -> dict[str, int]:
-    """Address → the level of the member of this cluster (empty: of any) that answers there. Blocks."""
+    """The feature level of each member of this cluster ("": of any) that answers at one of `addresses`. This blocks."""
     asked = addresses[:PEERS_ASKED_MAX]
 
     async def ask_all() -> list[int | None]:
@@ -49,7 +49,7 @@ async def _level_at(address: str, cluster_id: str, tls: PeerTls) -> int | None:
 
 
 async def _runs_first_release(address: str, cluster_id: str) -> bool:
-    """The first release spoke without TLS, and answers a hello in clear text with its own."""
+    """True if the first release runs at `address`. It used no TLS, and answers a plain-text hello with its own."""
     hello = msgspec.msgpack.encode([1, MAGIC, 1, 1, cluster_id, CANDIDATE, _NODE_ID, "upgrade", bytes(NONCE_BYTES)])
     try:
         async with asyncio.timeout(TIMEOUT_S):
@@ -59,5 +59,5 @@ async def _runs_first_release(address: str, cluster_id: str) -> bool:
                 answer = await reader.read(_ANSWER_BYTES_MAX)
     except OSError:
         return False
-    # A member of another cluster answers with a refusal. The first byte has the number of fields.
+    # A member of another cluster answers with a refusal instead. Skip the first byte, which is the number of fields.
     return msgspec.msgpack.encode([1, MAGIC, 1, 1])[1:] in answer

@@ -59,12 +59,13 @@ def upgrade_directory(configuration: NodeConfiguration, directory: DataDirectory
 def check_upgrade(
     configuration: NodeConfiguration, directory: DataDirectory, ask_peers: bool = True
 ) -> format_1.Conversion | None:
-    """Raise `StartupError` if the migration is not possible. Writes nothing; returns what data format 1 needs first."""
+    """Raise `StartupError` if the migration is not possible. Writes nothing, and returns the plan for a store of format
+    1."""
     standing = identify(configuration, directory)
     conversion = format_1.plan(configuration, directory, standing) if format_1.holds(directory) else None
     cluster = standing.founding if conversion is None else conversion.cluster
     peers = _peers_in(cluster, standing.identity.name) if ask_peers else {}
-    # If another member is migrated already, the earlier release may lack the majority to end a plan.
+    # If another member is already migrated, continue: the earlier release may lack the majority to finish a plan.
     if not _ask_levels(configuration, peers, cluster.cluster_id):
         _refuse_unsafe_plan(directory.cluster_path)
     return conversion
@@ -92,8 +93,11 @@ def _upgrade_member(configuration: NodeConfiguration, directory: DataDirectory, 
 
 
 def _upgrade_candidate(directory: DataDirectory) -> None:
-    """A waiting node's id must follow from a key now. If its old id was accepted already, the members give that
-    identity to the new one, as they do for a member that has lost its disk."""
+    """Give a node that waits to join an id that is derived from a key, as ids now are.
+
+    If its old id was already accepted, the members transfer that identity, as they do for a member that has lost its
+    disk.
+    """
     candidate = directory.candidate()
     if candidate is not None and not candidate.key:
         key = secrets.token_hex(KEY_BYTES)
@@ -106,7 +110,7 @@ def _has_lower_level(path: Path) -> bool:
 
 
 def _peers_in(cluster: ClusterFile, own_name: str) -> dict[str, str]:
-    """Peer address → name, of the other members."""
+    """The names of the other members, by their peer addresses."""
     return {member.peer_address: member.name for member in cluster.ring.members if member.name != own_name}
 
 
