@@ -1,4 +1,4 @@
-"""Forwards a put that may be sent twice, because coordinators recognise a repeat by its operation id."""
+"""Forwards a put that may be sent twice, because coordinators recognise a retry by its operation id."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from quorate.node.requests import FIRST_ATTEMPT, ForwardPut
 
 
 class RetryingForward(ForwardOperation):
-    """If the put has an operation id, a late target is replaced by the next replica, and finally by this node."""
+    """If the put has an operation id and its target is slow, tries the next replica, and finally this node."""
 
     def __init__(self, node: NodeContext, put: Put, replicas: list[int]) -> None:
         super().__init__(node.parts, put, replicas, put.bucket.strict or put.request.strict)

@@ -193,16 +193,18 @@ class NodeVersions(NewVersions):
         super().__init__(member, epochs, hybrid_clock, clock)
         self._view = view
 
-    def coordinate(
+    def coordinate(  # type: ignore[override]
         self,
         key: bytes,
         found: Previous,
-        request: PutRequest,  # type: ignore[override]
+        request: PutRequest,
         ttl_ms: int,
         last_write_wins: bool,
         rules: Rules = HEALTHY,
     ) -> Coordinated:
         """Apply `request` to the record that was `found`, without storing anything. `ttl_ms` is the bucket's TTL.
+
+        Every put on a full node is a `PutRequest`, so this accepts no plainer one.
 
         Raises `Overloaded` if no epoch is reserved. Raises `CallerError` for another key's context, another write's
         operation id, or too many siblings or expired values.
