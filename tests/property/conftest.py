@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.node.pages import mark_trees
+from quorate.node.pages import reset_trees
 
 
 @pytest.fixture
 def marks_in_the_record(monkeypatch: pytest.MonkeyPatch) -> None:
     """No marks move into a tree, so a paged record equals an unpaged one. `test_mark_trees` covers the trees."""
-    monkeypatch.setattr(mark_trees, "marks_max", lambda fanout: 1_000_000)
+    monkeypatch.setattr(reset_trees, "inline_resets_max", lambda fanout: 1_000_000)

@@ -12,7 +12,7 @@ from quorate.node.crdt.elements import HASH, SORTED_SET, score_of
 from quorate.node.crdt.missed_writes import replies_of
 from quorate.node.pages import layout
 from quorate.node.pages.incremental_write import IncrementalWrite
-from quorate.node.pages.long_writes import rehearsing
+from quorate.node.pages.long_writes import precomputing
 from quorate.node.pages.merge import Merge, merging
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.partial_records import RecordWrite
@@ -56,11 +56,11 @@ def prepared(pages: PageSet, left: Record, right: Record, earlier: Merge | None)
 
 def precomputed(pages: PageSet, record: Record, changes: tuple[Change, ...], event: tuple[int, int, int], rules: Rules):
     """The replies and the record, if the write is worked out in steps."""
-    rehearsal = IncrementalWrite(record, changes, event, rules.linear)
-    list(rehearsing(pages, record, rehearsal, rules, FANOUT))
-    pages.rehearsal = rehearsal
+    incremental = IncrementalWrite(record, changes, event, rules.linear)
+    list(precomputing(pages, record, incremental, rules, FANOUT))
+    pages.incremental = incremental
     write = RecordWrite(pages, record, changes, event, rules, FANOUT)
-    pages.rehearsal = None
+    pages.incremental = None
     return replies_of(write.elements, [changes]), write.result()
 
 

@@ -15,7 +15,6 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import key_hash, storage_key
 from quorate.base.steps import finished
 from quorate.dynamo.quorum.messages import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
-from quorate.dynamo.quorum.second_round import told
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.new_versions import Coordinated
@@ -27,10 +26,11 @@ from quorate.node.crdt.merge import unseen_elements
 from quorate.node.crdt.missed_writes import replies_of
 from quorate.node.crdt.sums import observed_resets_in
 from quorate.node.pages import layout
-from quorate.node.pages.conflicts import Contest, contest_if_paged, telling
+from quorate.node.pages.conflicts import PagedConflict, conflict_if_paged, telling
 from quorate.node.pages.partial_records import RecordWrite
 from quorate.node.pages.replica.paged_puts import PagedPuts
 from quorate.node.pages.selections import LongSelection
+from quorate.node.plain.second_round import told
 from quorate.node.requests import PutRequest
 from quorate.node.store import got
 from quorate.node.versions.write_rules import Rules
@@ -145,8 +145,8 @@ def test_a_contested_put(history: list, missed: int, arrived: int, meanwhile: st
         if found is None:
             assert model is None
             return
-        answer = contest_if_paged(key.key, held, flags, found)
-        others = (finished(telling(store.of(key.key), answer)) if isinstance(answer, Contest) else answer)[0]
+        answer = conflict_if_paged(key.key, held, flags, found)
+        others = (finished(telling(store.of(key.key), answer)) if isinstance(answer, PagedConflict) else answer)[0]
         assert (others, b"") == model
     here = sent
     if meanwhile == "replaced":

@@ -23,7 +23,7 @@ from quorate.node.pages import layout, tree
 from quorate.node.pages.adoption import BUILDERS, Adoption
 from quorate.node.pages.incremental_write import IncrementalWrite
 from quorate.node.pages.long_edits import LongEdit
-from quorate.node.pages.long_writes import adapts, rehearsing
+from quorate.node.pages.long_writes import adapts, precomputing
 from quorate.node.pages.members import Members, PagedMembers
 from quorate.node.pages.merge import synced
 from quorate.node.pages.page_log import entry_of, pages_in
@@ -244,13 +244,13 @@ def test_a_selection_that_follows_its_source_equals_a_new_one(history: list[tupl
 def test_a_rehearsal_merges_with_a_write_that_arrived_meanwhile(first: tuple, long: tuple, other: tuple):
     pages, rules = PageSet(), Rules()
     base = written(pages, Record({}, []), first, 1, 1, rules)
-    rehearsal = IncrementalWrite(base, long, (make_actor(1, 1), 3 << LOGICAL_BITS, 3), False)
-    list(rehearsing(pages, base, rehearsal, rules, FANOUT))
-    if (result := rehearsal.result) is not None:
-        assert not adapts(pages, rehearsal, written(pages, base, long, 1, 2, rules), rules, FANOUT)  # It has the dot.
+    incremental = IncrementalWrite(base, long, (make_actor(1, 1), 3 << LOGICAL_BITS, 3), False)
+    list(precomputing(pages, base, incremental, rules, FANOUT))
+    if (result := incremental.result) is not None:
+        assert not adapts(pages, incremental, written(pages, base, long, 1, 2, rules), rules, FANOUT)  # It has the dot.
         current = written(pages, base, other, 2, 2, rules)
-        if adapts(pages, rehearsal, current, rules, FANOUT):
-            assert rehearsal.builds_on(current) and rehearsal.result == synced(pages, current, result)
+        if adapts(pages, incremental, current, rules, FANOUT):
+            assert incremental.builds_on(current) and incremental.result == synced(pages, current, result)
 
 
 @pytest.mark.parametrize(("apart_since_ms", "generations"), [(1, 9), (0, 6)])

@@ -10,7 +10,7 @@ from quorate.node.crdt.elements import COUNTER, EXPIRY, elements_of
 from quorate.storage.element_types import Elements
 
 
-def shared_lifetime(elements: Elements) -> tuple[int, bool]:
+def shared_expiry(elements: Elements) -> tuple[int, bool]:
     """The expiry of old-form `elements`, and whether a command set it. In `EXPIRY`, a negative number is the
     bucket's."""
     numbers = [element.value for element in elements_of(elements, EXPIRY) if isinstance(element.value, int)]

@@ -61,7 +61,7 @@ def first_ring(metadata: ClusterMetadata, level: int) -> RingValue:
     return to_value(replace(metadata, raised_level=msgspec.UNSET if level == FIRST_LEVEL else level), forced=0)
 
 
-def must_fill_again(value: RingValue) -> bool:
+def must_bootstrap_again(value: RingValue) -> bool:
     """True if the migration may give members more replicas under this ring's plan, so that they must bootstrap
     again."""
     metadata = _metadata(value)

@@ -22,7 +22,6 @@ from quorate.dynamo.quorum.messages import (
     WriteReply,
 )
 from quorate.dynamo.quorum.replica import Replica
-from quorate.dynamo.quorum.second_round import Told, told
 from quorate.dynamo.versions.record import Record, encode_record
 from quorate.dynamo.versions.records import CommitCallback
 from quorate.net.dispatch import Handler
@@ -30,11 +29,12 @@ from quorate.net.messages import Status
 from quorate.node.context import NodeContext
 from quorate.node.crdt.edits import edited
 from quorate.node.crdt.messages import EarlyResult, PartialWrite
-from quorate.node.pages.conflicts import Contest, contest_if_paged
+from quorate.node.pages.conflicts import PagedConflict, conflict_if_paged
 from quorate.node.pages.layout import paged_bytes
 from quorate.node.pages.messages import PagesPush
 from quorate.node.pages.missing import PagesMissing
-from quorate.node.pages.replica.conflicts import Contests
+from quorate.node.pages.replica.conflicts import ConflictReplies
+from quorate.node.plain.second_round import Told, told
 from quorate.storage.envelope import digest_of
 
 _ANSWERED: Final = int(Status.ANSWERED)
@@ -42,7 +42,7 @@ _CONFLICT: Final = int(Status.CONFLICT)
 _UNCERTAIN: Final = int(Status.UNCERTAIN)
 _READ_ONLY: Final = int(Status.FENCED)
 _WANTS_CONFLICTS: Final = FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS
-_Conflicting = tuple[tuple[int, int], Told | Contest]
+_Conflicting = tuple[tuple[int, int], Told | PagedConflict]
 """A write's coordinator and id, and the versions that the coordinator had missed."""
 
 
@@ -53,7 +53,7 @@ class ExtendedReplica(Replica):
         super().__init__(node.parts)
         self._node = node
         self._storage = node.storage
-        self._contests = Contests(node.ports, node.storage.pages)
+        self._contests = ConflictReplies(node.ports, node.storage.pages)
         self._early: dict[int, EarlyResult] = {}
         """For each coordinator, the result that belongs to its next write."""
         self._on_conflict: CommitCallback = self._report_conflict
@@ -131,7 +131,7 @@ class ExtendedReplica(Replica):
         (member, number), found = conflicting
         if not durable:
             self._send(member, WriteReply(number, _READ_ONLY))
-        elif isinstance(found, Contest):
+        elif isinstance(found, PagedConflict):
             self._contests.tell(found, partial(self._send_conflict, member, number, status))
         else:
             self._send_conflict(member, number, status, found)
@@ -184,7 +184,7 @@ class ExtendedReplica(Replica):
         self._storage.pages.defer(member, message, age_ms, missing)
         return True
 
-    def _conflict_with_hints(self, key: bytes, record: Record, flags: int) -> Told | Contest | None:
+    def _conflict_with_hints(self, key: bytes, record: Record, flags: int) -> Told | PagedConflict | None:
         """The versions in this node's hints for `key` that the coordinator of `record` had missed."""
         held = self._storage.hints.held(self._view.placement_of(key).write_replicas, key)[0]
         if held is None:
@@ -195,7 +195,7 @@ class ExtendedReplica(Replica):
             merged = values.resolved(merged)
         merged = record if merged == record else merged
         found = told(flags, record, merged, encode_record(held), last_write_wins, held)
-        return None if found is None else contest_if_paged(key, merged, flags, found)
+        return None if found is None else conflict_if_paged(key, merged, flags, found)
 
     # --- Reads of registers ---
 

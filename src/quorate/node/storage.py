@@ -50,7 +50,7 @@ class NodeStorage(Storage):
         engine = ports.engine
         self.records.recent, self.records.arrivals = self.recent, self.arrivals
         self.records.decoded, self.records.pages = self.decoded, self.pages
-        self.records.note_endings = self.note_endings
+        self.records.note_deduplication_entries = self.note_deduplication_entries
         self.stamps = StampStore(engine, self.commits)
         self.completions = CompletionStore(ports, self.commits)
         self.lone_spans = LoneSpans(ports, view, self)
@@ -88,7 +88,7 @@ class NodeStorage(Storage):
     def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:
         return bucket.synced or (bucket.serialised and self.registers.syncs_copy(body))
 
-    def note_endings(self, key: bytes, new: Record) -> None:
+    def note_deduplication_entries(self, key: bytes, new: Record) -> None:
         """Store the deduplication entries of a local write. Call this before `new` is written under `key`."""
         if has_list(new.siblings):
             try:

@@ -5,15 +5,15 @@ from __future__ import annotations
 import msgspec
 
 from quorate.base.steps import Wait
-from quorate.dynamo.quorum.second_round import told
 from quorate.dynamo.versions.record import Record
 from quorate.dynamo.versions.values import Values
 from quorate.net.messages import PeerMessage
 from quorate.node.crdt.arrivals import NOTHING_KNOWN, Arrivals
 from quorate.node.crdt.decoded_records import DecodedRecords
-from quorate.node.pages.conflicts import contest_if_paged
+from quorate.node.pages.conflicts import conflict_if_paged
 from quorate.node.pages.layout import is_paged, may_be_paged
 from quorate.node.pages.replica.store import PageStore
+from quorate.node.plain.second_round import told
 from quorate.node.retries.deduplication import has_list, siblings_in
 from quorate.node.retries.deduplication_store import DeduplicationStore
 from quorate.node.retries.recent_operations import RecentOperations
@@ -57,10 +57,10 @@ class NodeValues(Values):
     def conflict(
         self, key: bytes, mine: Record, body: bytes, theirs: Record, merged: Record, flags: int, last_write_wins: bool
     ) -> object | None:
-        """A `Told`, or a `Contest` if the reply needs a pass over pages."""
+        """A `Told`, or a `PagedConflict` if the reply needs a pass over pages."""
         known_before = self._arrivals.known_before(key, theirs) if mine.elements else None
         found = told(flags, theirs, merged, body, last_write_wins, mine, known_before)
-        return None if found is None else contest_if_paged(key, merged, flags, found)
+        return None if found is None else conflict_if_paged(key, merged, flags, found)
 
     def may_have_pages(self, body: bytes) -> bool:
         return may_be_paged(body)

@@ -99,7 +99,7 @@ class SumWithReset(Sum, frozen=True, tag=5):
 
 
 class ResetTree(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=6):
-    """Represents an `ObservedReset` for each counter shard in `tree` that `seen` covers (`node.pages.mark_trees`)."""
+    """Represents an `ObservedReset` for each counter shard in `tree` that `seen` covers (`node.pages.reset_trees`)."""
 
     tree: Paged
     seen: Annotated[tuple[tuple[_Actor, _Counter], ...], Meta(max_length=1 << 20)]

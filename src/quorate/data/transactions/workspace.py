@@ -33,7 +33,7 @@ from quorate.node.expiry.key_epochs import lives
 from quorate.node.pages.incremental_write import IncrementalWrite
 from quorate.node.pages.layout import is_paged, joined, roots_of
 from quorate.node.pages.long_edits import built_in_steps
-from quorate.node.pages.long_writes import rehearsing
+from quorate.node.pages.long_writes import precomputing
 from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PageSet
 from quorate.node.requests import PutRequest
@@ -210,10 +210,10 @@ class Workspace:
             return
         record, pages = self._drafts[key].whole(), self.pages(*key)
         rules = Rules(1000 * self.bucket_properties(request.bucket).ttl, linear=True)
-        rehearsal = IncrementalWrite(record, request.changes, (*self._next_event(record), self._now_ms), rules.linear)
+        incremental = IncrementalWrite(record, request.changes, (*self._next_event(record), self._now_ms), rules.linear)
         with suppress(StorageError):  # The put meets the same error, and reports it.
-            yield from rehearsing(pages, record, rehearsal, rules, PAGE_FANOUT)
-            pages.rehearsal = rehearsal
+            yield from precomputing(pages, record, incremental, rules, PAGE_FANOUT)
+            pages.incremental = incremental
 
     def random(self) -> float:
         draws = self._fetched.draws
@@ -344,7 +344,7 @@ class Workspace:
             record, elements = before.whole(), None
         value = self._value_of(request, record, may_page=elements is None and bool(request.changes))
         result = value.apply(request)
-        value.pages.rehearsal = None
+        value.pages.incremental = None
         if value.dot is None:
             # Keep the list, so that the next put need not build it.
             if elements is not None and before.element_list is None:
@@ -387,7 +387,7 @@ class Workspace:
 
     def _is_rehearsed(self, request: PutRequest) -> bool:
         pages = self._pages.get((request.bucket, request.key))
-        return pages is not None and pages.rehearsal is not None
+        return pages is not None and pages.incremental is not None
 
     def _next_event(self, record: Record | None) -> tuple[Actor, int]:
         return self._actor, self._hybrid_clock.tick(self._now_ms, context_of(record).time)

@@ -49,7 +49,7 @@ class RecordStore:
     arrivals: Arrivals
     decoded: DecodedRecords
     pages: PageStore
-    note_endings: Callable[[bytes, Record], None]
+    note_deduplication_entries: Callable[[bytes, Record], None]
 
     def __init__(
         self,

@@ -50,7 +50,7 @@ from quorate.dynamo.versions.dotted_version_vectors import winner
 from quorate.dynamo.versions.hybrid_logical_clock import TIME_MAX
 from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
 from quorate.node.crdt.elements import COUNTER, expiry_elements, has_names, shown_type
-from quorate.node.expiry.key_epochs import KeyEpoch, claimed, has_generations, is_boundary, key_epoch_of
+from quorate.node.expiry.key_epochs import KeyEpoch, current_key_epoch, has_key_epochs, is_boundary, key_epoch_of
 from quorate.node.expiry.strings import with_bucket_expiry
 from quorate.node.pages.layout import hidden_before, is_paged
 from quorate.node.retries.attempts import representatives
@@ -97,19 +97,19 @@ def _with_latest_winning(record: Record, now_ms: int) -> Record:
 
 def _with_one_lifetime(record: Record, now_ms: int) -> Record:
     """`record` in a form whose elements keep their lifetime, although it loses the strings before the latest."""
-    if not record.siblings or not has_names(record.elements) or not has_generations(record.elements):
+    if not record.siblings or not has_names(record.elements) or not has_key_epochs(record.elements):
         return record
     found = key_epoch_of(record, now_ms)
     if not found.siblings:
         return record
     elements, siblings, latest = record.elements, record.siblings, found.siblings[-1]
-    alone = claimed([], expiry_elements(elements), (), now_ms)
+    alone = current_key_epoch([], expiry_elements(elements), (), now_ms)
     if alone.since > found.since or _ends_before(alone.expiry_ms, found):
         elements = tuple([_prolonged_claim(element, found) for element in elements])
-    if _ends_before(claimed([latest], expiry_elements(elements), (), now_ms).expiry_ms, found):
+    if _ends_before(current_key_epoch([latest], expiry_elements(elements), (), now_ms).expiry_ms, found):
         siblings = [_prolonged_attempt(one, latest, found) for one in siblings]
         latest = _prolonged_attempt(latest, latest, found)
-    left = claimed([latest], expiry_elements(elements), (), now_ms)
+    left = current_key_epoch([latest], expiry_elements(elements), (), now_ms)
     if left.expiry_ms != found.expiry_ms or left.own != found.own:
         elements = tuple([_exact_claim(element, found) for element in elements])
     return (

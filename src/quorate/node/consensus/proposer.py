@@ -47,11 +47,11 @@ from quorate.node.consensus.registers import (
 )
 from quorate.node.crdt.changes import long_write_ms
 from quorate.node.crdt.key_queues import WaitingRequest
-from quorate.node.pages.incremental_write import Unrehearsed
+from quorate.node.pages.incremental_write import NeedsSteps
 from quorate.node.pages.layout import is_paged
 from quorate.node.pages.messages import PagesPush
 from quorate.node.pages.page_set import PageSet
-from quorate.node.pages.replica.incremental_writes import REHEARSALS_MAX, rehearse
+from quorate.node.pages.replica.incremental_writes import PRECOMPUTATIONS_MAX, precompute
 from quorate.node.requests import Delivery, PutRequest
 from quorate.node.retries.operations import FORGOTTEN
 from quorate.node.transactions import intents
@@ -221,7 +221,7 @@ class RegisterOperation:
         else:
             self._prepare()
 
-    def _rehearse(self, wanted: Unrehearsed, pages: PageSet, minted: Actor) -> None:
+    def _rehearse(self, wanted: NeedsSteps, pages: PageSet, minted: Actor) -> None:
         """Prepare a long write in small steps, and then restart the operation. `minted` is an actor created for it."""
         node, one = self._node, self._requests[0]
         node.peers.requests.close(self._id)
@@ -233,7 +233,7 @@ class RegisterOperation:
             node.queues.resume(self._key, others)
             self._begin()
             return
-        self._pages, wanted.rehearsal.minted = pages, minted
+        self._pages, wanted.incremental.minted = pages, minted
         self._rehearsals += 1
         # Applying a committed intent must not time out, because the key is unusable until then.
         is_committed = one.request.step is not None and one.request.step.action == APPLY
@@ -243,11 +243,11 @@ class RegisterOperation:
                 self._fail(failure.kind, failure.message)
                 return
             if is_committed:
-                more_ms = long_write_ms(node.ports.options.request_timeout_ms, len(wanted.rehearsal.changes))
+                more_ms = long_write_ms(node.ports.options.request_timeout_ms, len(wanted.incremental.changes))
                 self._ends_ms = max(self._ends_ms, node.ports.clock.monotonic_ms() + more_ms)
             self.start()
 
-        rehearse(node, pages, wanted.rehearsal, wanted.rules, None if is_committed else one, on_rehearsed)
+        precompute(node, pages, wanted.incremental, wanted.rules, None if is_committed else one, on_rehearsed)
 
     def _changes_nothing(self) -> bool:
         """True if the requests would not change the local copy, so that a read phase may be enough."""
@@ -259,7 +259,7 @@ class RegisterOperation:
         try:
             for request in requests:
                 _applied(value, request)
-        except (Overloaded, StorageError, Unrehearsed):
+        except (Overloaded, StorageError, NeedsSteps):
             return False
         return not value.changed
 
@@ -267,13 +267,15 @@ class RegisterOperation:
         node = self._node
         events = OwnEvents(node.storage.new_versions, base, self._held)
         pages, clock, fanout = self._pages, node.ports.clock, node.ports.options.page_fanout
-        if pages is not None and pages.rehearsal is not None:
-            events.minted = pages.rehearsal.minted
+        if pages is not None and pages.incremental is not None:
+            events.minted = pages.incremental.minted
         else:
             pages = node.storage.pages.of(self._key) if self._may_meet_elements(base) else None
         # Requests that were proposed together must stay together, so they cannot become incremental.
         if pages is not None:
-            pages.rehearses = self._rehearsals < REHEARSALS_MAX and (not self._proposed or len(self._requests) == 1)
+            pages.requires_steps = self._rehearsals < PRECOMPUTATIONS_MAX and (
+                not self._proposed or len(self._requests) == 1
+            )
         return RegisterValue(events.next, clock, self._key, base, self._bucket.ttl_ms, pages, fanout), events
 
     def _may_meet_elements(self, base: Record | None) -> bool:
@@ -494,7 +496,7 @@ class RegisterOperation:
             record = value.record
             has_pages = is_paged(record) or bool(value.pages.shown)
             self._push = pages.commit(value.pages, record) if record is not None and has_pages else None
-        except Unrehearsed as wanted:
+        except NeedsSteps as wanted:
             self._rehearse(wanted, value.pages, 0 if events.marker == marker else events.marker)
             return False
         except Overloaded as error:

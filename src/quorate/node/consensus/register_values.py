@@ -35,7 +35,7 @@ from quorate.node.crdt.changes import ALWAYS, IF_ABSENT, IF_GREATER, IF_LESS, IF
 from quorate.node.crdt.elements import EXPIRY, has_names
 from quorate.node.expiry.key_epochs import has_expired
 from quorate.node.expiry.strings import kind_of
-from quorate.node.pages.incremental_write import IncrementalWrite, Unrehearsed
+from quorate.node.pages.incremental_write import IncrementalWrite, NeedsSteps
 from quorate.node.pages.layout import roots_of
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.partial_records import RecordWrite
@@ -58,7 +58,7 @@ _NO_PAGES: Final = PageSet()
 class RegisterValue:
     """A register while requests change it. `record` is its current value.
 
-    Requests may raise `PagesMissing` and `Unrehearsed`.
+    Requests may raise `PagesMissing` and `NeedsSteps`.
     """
 
     __slots__ = (
@@ -244,10 +244,10 @@ class RegisterValue:
 
     def _write_elements(self, changes: tuple[Change, ...]) -> tuple[object, ...]:
         event = (*self.next_event(self.record), self._clock.wall_ms())
-        if self.pages.rehearses and is_long(changes) and self.fanout:
-            last = self.pages.rehearsal
+        if self.pages.requires_steps and is_long(changes) and self.fanout:
+            last = self.pages.incremental
             if last is None or not last.is_of(self.record, changes, event[0], True):
-                raise Unrehearsed(IncrementalWrite(self.record, changes, event, True), self._rules)
+                raise NeedsSteps(IncrementalWrite(self.record, changes, event, True), self._rules)
         write = RecordWrite(self.pages, self.record, changes, event, self._rules, self.fanout)
         outcomes = tuple(write.elements.apply(changes))
         if write.elements.changed:

@@ -2,7 +2,7 @@
 
 Repair, or an increment that has read the put, can overtake the put's own message. When that message arrives, the record
 does not show whether its elements were written before or after the put, and with skewed clocks their times do not
-either. The earlier clock does (`dynamo.quorum.second_round`).
+either. The earlier clock does (`node.plain.second_round`).
 
 Without an entry, the replica reports the elements. The put then removes them, or has an unknown outcome if they may be
 later.

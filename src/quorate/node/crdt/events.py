@@ -28,7 +28,14 @@ from quorate.node.crdt.sums import (
     resets_after,
 )
 from quorate.node.expiry.kept_expiry import KeptExpiry
-from quorate.node.expiry.key_epochs import KeyEpoch, boundary_at, claimed, has_generations, is_boundary, key_epoch_of
+from quorate.node.expiry.key_epochs import (
+    KeyEpoch,
+    boundary_at,
+    current_key_epoch,
+    has_key_epochs,
+    is_boundary,
+    key_epoch_of,
+)
 from quorate.node.expiry.late_extensions import (
     BOUNDARIES_MAX,
     first_gap,
@@ -109,10 +116,10 @@ class ElementEvent:
             return found
         # The key has plain strings, or elements in the old format (`compat.elements`). The live ones get one common
         # TTL.
-        if found.elements and has_generations(record.elements):
+        if found.elements and has_key_epochs(record.elements):
             return found
         heads = expiry_elements(record.elements) if found.elements else ()
-        found = claimed(found.siblings, heads, found.elements, self.now_ms)
+        found = current_key_epoch(found.siblings, heads, found.elements, self.now_ms)
         if record.elements and self.merges:
             found.since = claimed_since(record, found)
         return found
@@ -379,7 +386,7 @@ class ElementEvent:
         # Other attempts of the same put stay too, because the second round of one may replace the visible one.
         operations = [one.operation for one in found.siblings if one.operation]
         # An expired string beside a live one would share its TTL, and reappear.
-        in_generations = not found.lives or has_names(record.elements) and has_generations(record.elements)  # noqa: RUF021
+        in_generations = not found.lives or has_names(record.elements) and has_key_epochs(record.elements)  # noqa: RUF021
         siblings = []
         standing = without_losers(record.siblings)
         for one in standing:
@@ -429,7 +436,7 @@ class ElementEvent:
 
     def _outlives_old_elements(self) -> bool:
         """True if a string is still live after its elements in the old format have expired."""
-        return bool(self.found.siblings) and not self.found.elements and not has_generations(self._record.elements)
+        return bool(self.found.siblings) and not self.found.elements and not has_key_epochs(self._record.elements)
 
     def _marks(self, live: Elements, values: Elements) -> list[Element]:
         elements = self._record.elements

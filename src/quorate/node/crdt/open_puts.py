@@ -1,6 +1,6 @@
 """Lets a write of elements wait for the puts that it races with.
 
-A put is *open* until its coordinator has replied. Its second round may reset elements (`dynamo.quorum.second_round`),
+A put is *open* until its coordinator has replied. Its second round may reset elements (`node.plain.second_round`),
 and no record shows whether it will. A reply that is computed from an open put and the elements beside it may therefore
 fit no order of the commands. So the write reads the key from the put's coordinator, which answers when its puts of that
 key have ended. Puts never wait for this read, so there is no deadlock.

@@ -68,7 +68,7 @@ from quorate.node.pages.layout import is_paged
 from quorate.node.pages.long_writes import adapts
 from quorate.node.pages.messages import PagesPush
 from quorate.node.pages.partial_records import PartialRecord, RecordWrite
-from quorate.node.pages.replica.incremental_writes import REHEARSALS_MAX, rehearse, select
+from quorate.node.pages.replica.incremental_writes import PRECOMPUTATIONS_MAX, precompute, select
 from quorate.node.pages.selections import LongSelection
 from quorate.node.plain.put import WITHOUT_CONFLICTS, element_coordinator, witnesses_for
 from quorate.node.store import written_context
@@ -346,7 +346,7 @@ class ElementOperation:
             return False
         self._settled = False
         if is_met:
-            self._pages.rehearsal = None  # It would not test the condition again.
+            self._pages.incremental = None  # It would not test the condition again.
         return True
 
     def _has_turn(self) -> bool:
@@ -354,9 +354,9 @@ class ElementOperation:
 
     def _rehearses(self, found: Previous, rules: Rules) -> bool:
         """True if the long write is first worked out in steps. The operation then starts again. Raises `Overloaded`."""
-        if self._held or self._rehearsals == REHEARSALS_MAX:
+        if self._held or self._rehearsals == PRECOMPUTATIONS_MAX:
             return False
-        node, pages, last = self._node, self._pages, self._pages.rehearsal
+        node, pages, last = self._node, self._pages, self._pages.incremental
         record, marker, _ = found
         new_versions, fanout = node.storage.new_versions, node.ports.options.page_fanout
         actor = new_versions.actor_of(record, marker, 0 if last is None else last.minted)[0]
@@ -366,9 +366,9 @@ class ElementOperation:
         self._rehearsals += 1
         now_ms = node.ports.clock.wall_ms()
         event = (actor, new_versions.time_of_event(record, now_ms, self._early_time()), now_ms)
-        rehearsal = IncrementalWrite(record, self._changes[0], event, False)
-        rehearsal.minted = 0 if actor == marker else actor
-        rehearse(node, pages, rehearsal, rules, self._requests[0], self._on_prepared)
+        incremental = IncrementalWrite(record, self._changes[0], event, False)
+        incremental.minted = 0 if actor == marker else actor
+        precompute(node, pages, incremental, rules, self._requests[0], self._on_prepared)
         return True
 
     def _on_prepared(self, failure: Failure | None) -> None:
@@ -431,7 +431,7 @@ class ElementOperation:
         body = encode_record(record)
         node.storage.decoded.remember(key, body, record)
         if placement.coordinates:
-            node.storage.note_endings(key, record)
+            node.storage.note_deduplication_entries(key, record)
         needed = self._majority(placement)
         operation = ElementPut(
             node,
@@ -520,7 +520,7 @@ class ElementOperation:
         whole, marker = self._begin_write(found, rules, -1 if stored is None else len(stored[2]))
         write = whole.elements
         if self._handover is not None:
-            self._handover.begin(write, found[0], self._pages.rehearsal, self._requests)
+            self._handover.begin(write, found[0], self._pages.incremental, self._requests)
         has_increments = self._turn is not None and shows_increments(write.event)
         replies = replies_of(write, self._changes)
         any_refused = self._note(replies)

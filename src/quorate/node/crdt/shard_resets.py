@@ -1,6 +1,6 @@
 """Counter shards that carry their own observed resets.
 
-A paged collection keeps observed resets in a tree (`node.pages.mark_trees`). A merge copies them into the shards that
+A paged collection keeps observed resets in a tree (`node.pages.reset_trees`). A merge copies them into the shards that
 were incremented concurrently. So readers never consult that tree, and the resets need no room in the record.
 
 The shard keeps its dot. Its resets only grow, so two copies of it merge by taking the resets of both.

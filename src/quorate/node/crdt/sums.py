@@ -20,7 +20,7 @@ Observed resets are elements, so they merge like all others. Their number is bou
   `CATCH_UP_MS` if a replica may have missed them. If that is not enough, the write is refused. Readers need the reset
   of a shard that the record still holds, so that is never dropped.
 
-A paged collection keeps most of its observed resets in trees instead (`node.pages.mark_trees`).
+A paged collection keeps most of its observed resets in trees instead (`node.pages.reset_trees`).
 
 A context carries the shards' totals that its reader saw. If they do not fit, it is flagged `PARTIAL`, and the
 coordinator takes them from its own record. It refuses the write if that record is older than the context, or a shard

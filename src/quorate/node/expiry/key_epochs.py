@@ -24,7 +24,7 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import Final
 
-from quorate.compat.elements import counts_on_permanent_string, shared_lifetime
+from quorate.compat.elements import counts_on_permanent_string, shared_expiry
 from quorate.dynamo.versions.dotted_version_vectors import own_expiry_ms
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import TOMBSTONE, Record, Sibling
@@ -79,7 +79,7 @@ class KeyEpoch:
         return bool(self.siblings) or bool(self.elements)
 
 
-def has_generations(elements: Elements) -> bool:
+def has_key_epochs(elements: Elements) -> bool:
     """False if the elements are in the old form without key epochs (`compat.elements`)."""
     return any(isinstance(element.value, Expiry) for element in expiry_elements(elements))
 
@@ -125,11 +125,11 @@ def key_epoch_of(record: Record, now_ms: int) -> KeyEpoch:
     heads = expiry_elements(elements)
     for element in heads:
         if isinstance(element.value, Expiry):
-            return claimed(live_siblings(record, 0), heads, value_elements(elements), now_ms)
+            return current_key_epoch(live_siblings(record, 0), heads, value_elements(elements), now_ms)
     return _without_key_epochs(record, now_ms)
 
 
-def claimed(siblings: list[Sibling], heads: Elements, values: Elements, now_ms: int) -> KeyEpoch:
+def current_key_epoch(siblings: list[Sibling], heads: Elements, values: Elements, now_ms: int) -> KeyEpoch:
     """The current key epoch with its live `values`, decided from the strings and the elements `LATEST` and `EXPIRY`
     (`heads`)."""
     found = KeyEpoch(siblings, values)
@@ -187,7 +187,7 @@ def _interval_of(element: Element, heads: Elements) -> _Interval:
         return _Interval(value.since, element.time, value.expiry_ms, value.own, element.name == EXPIRY, False)
     if isinstance(value, int):
         return _Interval(0, element.time, abs(value), value >= 0, value >= 0, False)
-    return _Interval(0, element.time, shared_lifetime(heads)[0], False, False, False)
+    return _Interval(0, element.time, shared_expiry(heads)[0], False, False, False)
 
 
 def _decide(intervals: list[_Interval]) -> tuple[int, bool, int]:
@@ -222,7 +222,7 @@ def _without_key_epochs(record: Record, now_ms: int) -> KeyEpoch:
     """The live part of a record in the old form (`compat.elements`): one expiry for all elements, and one per
     string."""
     found = KeyEpoch(live_siblings(record, now_ms), value_elements(record.elements))
-    expiry_ms, own = shared_lifetime(record.elements)
+    expiry_ms, own = shared_expiry(record.elements)
     if not own and counts_on_permanent_string(found.siblings, found.elements):
         expiry_ms, own = 0, own_expiry_ms(found.siblings[-1].kind, 0) == 0
     if 0 < expiry_ms <= now_ms:

@@ -48,13 +48,15 @@ class Handover:
         self,
         write: ElementWrite,
         record: Record | None,
-        rehearsal: IncrementalWrite | None,
+        incremental: IncrementalWrite | None,
         requests: Sequence[WaitingRequest],
     ) -> None:
         """Call it before the requests are applied."""
         self._has_left_out = self.notices.are_for_others(requests)
         if any(one.request.origin_node is not None or any(self._needs(one)) for one in requests):
-            self._takings = Takings(write.event, record, rehearsal.spans if rehearsal and write.precomputed else None)
+            self._takings = Takings(
+                write.event, record, incremental.spans if incremental and write.precomputed else None
+            )
 
     def allows(self, requests: Sequence[WaitingRequest]) -> bool:
         """As `Notices.allow`."""

@@ -52,8 +52,8 @@ from quorate.node.crdt.sums import require_room_for_resets
 from quorate.node.leases.lease_table import FIRST_REGION_ROUND_TRIPS, LOCK_LAPSED, may_drain, takes_data
 from quorate.node.leases.move_leases import MoveTurns
 from quorate.node.pages.layout import ELEMENT_BYTES, is_paged, paged_in
-from quorate.node.pages.mark_trees import require_room_for_trees, trees_in
-from quorate.node.pages.puts import kept_as_marks, trees_of
+from quorate.node.pages.puts import as_reset_tree, trees_of
+from quorate.node.pages.reset_trees import require_room_for_trees, trees_in
 from quorate.node.pages.selections import foreign_sums
 from quorate.node.requests import ForwardPut, PutRequest
 from quorate.node.versions.contexts import context_of
@@ -284,7 +284,7 @@ class MoveLocks:
             record, marker, _ = storage.records.previous(key)
             if record is not None and is_paged(record):
                 actor = storage.new_versions.actor_of(record, marker)[0]
-                as_marks = kept_as_marks(record, [], actor)
+                as_marks = as_reset_tree(record, [], actor)
                 held = len(trees_in(record.elements))
                 require_room_for_trees(held, held + len(as_marks))
                 for top in [top for top in trees_of(record) if top not in as_marks]:

@@ -32,7 +32,7 @@ from quorate.base.errors import PeerError, StorageError
 from quorate.base.limits import MIB, RECONNECT_DELAY_MAX_MS
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, Witness
-from quorate.compat.rings import migrated_ledger, must_fill_again
+from quorate.compat.rings import migrated_ledger, must_bootstrap_again
 from quorate.dynamo.ring.local_ring import LocalRing, Versioned
 from quorate.net.messages import PeerMessage
 from quorate.node.membership.metadata import leaves_out, of_value, without_newer_secrets
@@ -222,7 +222,7 @@ class CurrentRing(LocalRing):
         stored = msgspec.msgpack.decode(raw, type=LedgerState)
         state = migrated_ledger(stored)
         if state != stored:
-            if must_fill_again(stored.ring):
+            if must_bootstrap_again(stored.ring):
                 self._ports.engine.write([(Space.META, FILLED_KEY, None)])
             self._write(state)
         return state

@@ -16,16 +16,16 @@ import msgspec
 
 from quorate.base.steps import Divided
 from quorate.dynamo.quorum.messages import FLAG_CHANGES_ELEMENTS, FLAG_KEEPS_ELEMENTS
-from quorate.dynamo.quorum.second_round import Told
 from quorate.dynamo.versions.record import encode_record
 from quorate.dynamo.versions.record_types import Context, Record
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.node.crdt.merge import before_each
 from quorate.node.crdt.sums import observed_resets_for
-from quorate.node.pages import mark_trees, tree
+from quorate.node.pages import reset_trees, tree
 from quorate.node.pages.layout import can_be_paged, elements_in, paged_in, with_order
 from quorate.node.pages.page_set import PageSet, Rows
 from quorate.node.pages.puts import sums_in, trees_of
+from quorate.node.plain.second_round import Told
 from quorate.storage.element_types import CONTEXT_MARKS_MAX
 
 _BYTES_PER_STEP: Final = 1 << 18
@@ -33,7 +33,7 @@ _decode_assigned: Final = msgspec.msgpack.Decoder(list[list[tuple[int, int, int,
 
 
 @dataclass(frozen=True)
-class Contest:
+class PagedConflict:
     """A reply to a put that can be completed only by a pass over the trees of `merged`."""
 
     key: bytes
@@ -43,18 +43,20 @@ class Contest:
     """What conflicts with the put, as far as the record shows it without its pages."""
 
 
-def contest_if_paged(key: bytes, merged: Record, flags: int, found: Told) -> Told | Contest:
-    """`found`, the reply computed from `merged` alone, or a `Contest` if the reply also needs the pages."""
+def conflict_if_paged(key: bytes, merged: Record, flags: int, found: Told) -> Told | PagedConflict:
+    """`found`, the reply computed from `merged` alone, or a `PagedConflict` if the reply also needs the pages."""
     trees, keeps_elements = [] if flags & FLAG_CHANGES_ELEMENTS else trees_of(merged), bool(flags & FLAG_KEEPS_ELEMENTS)
-    return Contest(key, merged, keeps_elements, found[0]) if trees and (keeps_elements or sums_in(trees)) else found
+    return (
+        PagedConflict(key, merged, keeps_elements, found[0]) if trees and (keeps_elements or sums_in(trees)) else found
+    )
 
 
-def told_by_trees(contest: Contest) -> Told | None:
+def told_by_trees(conflict: PagedConflict) -> Told | None:
     """The reply with whole trees in place of observed resets, if there are many. None if it needs `telling`."""
-    trees = [with_order(top, tree.EMPTY) for top in trees_of(contest.merged) if sums_in([top])]
-    if contest.keeps_elements or sums_in(trees) <= mark_trees.marks_max(paged_in(trees[0]).fanout):
+    trees = [with_order(top, tree.EMPTY) for top in trees_of(conflict.merged) if sums_in([top])]
+    if conflict.keeps_elements or sums_in(trees) <= reset_trees.inline_resets_max(paged_in(trees[0]).fanout):
         return None
-    return contest.others, encode_record(Record(contest.merged.clock, [], tuple(trees)))
+    return conflict.others, encode_record(Record(conflict.merged.clock, [], tuple(trees)))
 
 
 def reset_of(sent: Record, told: Context, copies: list[Record]) -> Record:
@@ -62,7 +64,7 @@ def reset_of(sent: Record, told: Context, copies: list[Record]) -> Record:
     trees."""
     own = sent.siblings[0]
     clock = {actor: end_of_block(counter) for actor, counter in told.clock.items()}
-    return Record(clock, [], mark_trees.of_other_copies(copies, own.dot, max(own.time, told.time)))
+    return Record(clock, [], reset_trees.of_other_copies(copies, own.dot, max(own.time, told.time)))
 
 
 def _may_have_sums(rows: Rows) -> bool:
@@ -75,17 +77,17 @@ def _may_have_sums(rows: Rows) -> bool:
     return False
 
 
-def telling(pages: PageSet, contest: Contest) -> Divided[Told]:
+def telling(pages: PageSet, conflict: PagedConflict) -> Divided[Told]:
     """The steps that compute the reply from all elements of the record. Raises `PagesMissing`."""
-    merged, others, trees = contest.merged, contest.others, trees_of(contest.merged)
+    merged, others, trees = conflict.merged, conflict.others, trees_of(conflict.merged)
     clock, resets = merged.clock, list(others.marks)
-    if contest.keeps_elements:
+    if conflict.keeps_elements:
         clock = before_each([element for element in merged.elements if not can_be_paged(element.name)], clock)
     wanted = min(len(resets) + sums_in(trees), CONTEXT_MARKS_MAX)
     leaves = size_bytes = 0
     for top in trees:
         for rows in tree.leaves(pages, paged_in(top).root, tree.EMPTY, lambda _: True):
-            if contest.keeps_elements:
+            if conflict.keeps_elements:
                 clock = before_each([element for row in rows for element in elements_in(row)], clock)
             elif len(resets) >= wanted:
                 break

@@ -53,10 +53,10 @@ class IncrementalWrite:
         return self.outcomes is not None and self.is_of(record, changes, actor, linear)
 
 
-class Unrehearsed(Exception):
+class NeedsSteps(Exception):
     """Raised by a long write that must first be computed in steps. It can be repeated afterwards."""
 
-    def __init__(self, rehearsal: IncrementalWrite, rules: Rules) -> None:
+    def __init__(self, incremental: IncrementalWrite, rules: Rules) -> None:
         super().__init__()
-        self.rehearsal = rehearsal
+        self.incremental = incremental
         self.rules = rules

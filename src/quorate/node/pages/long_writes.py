@@ -54,24 +54,26 @@ Steps = Iterator[list[bytes]]
 """Each step yields the roots of the trees that the next step needs."""
 
 
-def rehearsing(pages: PageSet, record: Record | None, rehearsal: IncrementalWrite, rules: Rules, fanout: int) -> Steps:
-    """The steps that compute `rehearsal`, unless the write cannot be divided. They may raise `PagesMissing`."""
+def precomputing(
+    pages: PageSet, record: Record | None, incremental: IncrementalWrite, rules: Rules, fanout: int
+) -> Steps:
+    """The steps that compute `incremental`, unless the write cannot be divided. They may raise `PagesMissing`."""
     if not fanout:
         return
     roots = [] if record is None else layout.roots_of(record.elements)
-    chunks = yield from _divided(rehearsal.changes, scattered_per_step(fanout), roots)
+    chunks = yield from _divided(incremental.changes, scattered_per_step(fanout), roots)
     base_clock = clock = {} if record is None else record.clock
-    outcomes: list[Outcome] = [None] * len(rehearsal.changes)
+    outcomes: list[Outcome] = [None] * len(incremental.changes)
     order = LongEdit(pages, None, fanout)
     result: Record | None = None
-    rehearsal.spans = []
+    incremental.spans = []
     while chunks is not None and (places := _next_places(chunks, record)):
-        changes = tuple([rehearsal.changes[place] for place in places])
+        changes = tuple([incremental.changes[place] for place in places])
         try:
-            replies, written = order.postponing(partial(_written, pages, record, changes, rehearsal, rules, fanout))
+            replies, written = order.postponing(partial(_written, pages, record, changes, incremental, rules, fanout))
         except CallerError as error:
             # Earlier steps may have uncovered another type, which an undivided write would not have seen.
-            rehearsal.outcomes = None if result is not None and isinstance(error, WrongType) else error
+            incremental.outcomes = None if result is not None and isinstance(error, WrongType) else error
             return
         for place, outcome in zip(places, replies, strict=True):
             outcomes[place] = outcome
@@ -80,32 +82,32 @@ def rehearsing(pages: PageSet, record: Record | None, rehearsal: IncrementalWrit
             record = Record(base_clock, written.siblings, written.elements)
         yield [] if record is None else layout.roots_of(record.elements)
     if result is not None:
-        rehearsal.result = yield from _with_order(order, Record(clock, result.siblings, result.elements))
+        incremental.result = yield from _with_order(order, Record(clock, result.siblings, result.elements))
     if chunks is not None:
-        rehearsal.outcomes = outcomes
+        incremental.outcomes = outcomes
 
 
-def adapts(pages: PageSet, rehearsal: IncrementalWrite, record: Record | None, rules: Rules, fanout: int) -> bool:
+def adapts(pages: PageSet, incremental: IncrementalWrite, record: Record | None, rules: Rules, fanout: int) -> bool:
     """Rebase a finished incremental write onto `record`, which has merged concurrent writes since.
 
     Returns False if those have changed too much, have used its dot, or have replaced the collection that it continues.
     """
-    base, actor = rehearsal.base or Record({}, []), rehearsal.event[0]
-    if record is None or rehearsal.outcomes is None or not descends(record.clock, base.clock):
+    base, actor = incremental.base or Record({}, []), incremental.event[0]
+    if record is None or incremental.outcomes is None or not descends(record.clock, base.clock):
         return False
     if record.clock.get(actor) != base.clock.get(actor):
         return False
-    if (time := continued_time(rehearsal.changes[0])) >= 0 and is_replaced_after(record, time):
+    if (time := continued_time(incremental.changes[0])) >= 0 and is_replaced_after(record, time):
         return False
-    if rehearsal.result is not None:
+    if incremental.result is not None:
         try:
-            merged = caught_up(pages, record, rehearsal.result, base, fanout)
+            merged = caught_up(pages, record, incremental.result, base, fanout)
         except PagesMissing:
             return False
         if merged is None:
             return False
-        rehearsal.result = resolve_last_write_wins(merged, True) if rules.last_write_wins else merged
-    rehearsal.base = record
+        incremental.result = resolve_last_write_wins(merged, True) if rules.last_write_wins else merged
+    incremental.base = record
     return True
 
 
@@ -118,16 +120,16 @@ def _written(
     pages: PageSet,
     record: Record | None,
     changes: tuple[Change, ...],
-    rehearsal: IncrementalWrite,
+    incremental: IncrementalWrite,
     rules: Rules,
     fanout: int,
 ) -> tuple[list[Outcome], Record | None]:
     """Run one step. Returns its outcomes, and the new record if anything has changed."""
-    write = RecordWrite(pages, record, changes, rehearsal.event, rules, fanout)
+    write = RecordWrite(pages, record, changes, incremental.event, rules, fanout)
     outcomes = write.elements.apply(changes)
     result = write.result() if write.elements.changed else None
-    if not rules.linear and hands_out(rehearsal.changes):
-        rehearsal.spans += versions_removed(write.elements.event, changes, outcomes)
+    if not rules.linear and hands_out(incremental.changes):
+        incremental.spans += versions_removed(write.elements.event, changes, outcomes)
     return outcomes, result
 
 

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from quorate.dynamo.versions.record_types import Record, VersionVector
 from quorate.node.crdt.merge import sync_elements
-from quorate.node.pages import layout, mark_trees, tree
+from quorate.node.pages import layout, reset_trees, tree
 from quorate.node.pages.adoption import is_builder
 from quorate.node.pages.layout import Named, elements_in, is_paged, paged_in
 from quorate.node.pages.long_edits import LongEdit, scattered_per_step
@@ -99,7 +99,7 @@ def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) 
     fanout = min([layout.fanout_of(side) for side in (left, right) if is_paged(side)])
     head, (left_elements, right_elements), sides = _head_and_sides(pages, left, right, fanout)
     mine, theirs = sides[0].trees, sides[1].trees
-    needed = [*sides[0].roots, *sides[1].roots, *layout.roots_of(mark_trees.trees_in(head.elements))]
+    needed = [*sides[0].roots, *sides[1].roots, *layout.roots_of(reset_trees.trees_in(head.elements))]
     earlier = _if_valid(earlier, sides, fanout)
     trees: Trees = {}
     for kind in sorted({*mine, *theirs}):
@@ -129,14 +129,14 @@ def _head_and_sides(
         layout.split(pages, side.elements, fanout) for side in (left, right)
     ]
     head = sync(
-        Record(left.clock, left.siblings, mark_trees.without_trees(left_elements)),
-        Record(right.clock, right.siblings, mark_trees.without_trees(right_elements)),
+        Record(left.clock, left.siblings, reset_trees.without_trees(left_elements)),
+        Record(right.clock, right.siblings, reset_trees.without_trees(right_elements)),
     )
-    resets = mark_trees.synced_trees(left, right, head.elements)
+    resets = reset_trees.synced_trees(left, right, head.elements)
     if resets:
         head = Record(head.clock, head.siblings, layout.joined(head.elements, resets))
     new = [
-        tuple([element for element in resets if element not in mark_trees.trees_in(own)])
+        tuple([element for element in resets if element not in reset_trees.trees_in(own)])
         for own in (left_elements, right_elements)
     ]
     return head, (left_elements, right_elements), (_Side(left.clock, mine, new[0]), _Side(right.clock, theirs, new[1]))
@@ -167,7 +167,7 @@ def _if_valid(earlier: Merge | None, sides: tuple[_Side, _Side], fanout: int) ->
 def _pairs_of_resets(
     before: tuple[_Side, _Side], now: tuple[_Side, _Side]
 ) -> list[list[tuple[bytes, bytes, bytes]] | None]:
-    return [mark_trees.paired_roots(old.new_resets, new.new_resets) for old, new in zip(before, now, strict=True)]
+    return [reset_trees.paired_roots(old.new_resets, new.new_resets) for old, new in zip(before, now, strict=True)]
 
 
 def _plan(
@@ -192,7 +192,7 @@ def _plan(
         return earlier.trees.get(kind), _merged_again(pages, kind, earlier.trees, roots, sides, fanout)
     for one, rest in ((base, other), (other, base)):
         # The other side has removed this tree, so only what has changed in it since can survive.
-        removed = mark_trees.first_removed(one.new_resets, kind)
+        removed = reset_trees.first_removed(one.new_resets, kind)
         if removed and one.members(kind) > 2 * rest.members(kind):
             roots = [(removed, one.root(kind)), (tree.EMPTY, rest.root(kind))]
             return None, _merged_again(pages, kind, {}, roots, sides, fanout)
@@ -257,8 +257,8 @@ def _merged_again(
 
 def _with_resets(pages: PageSet, merged: Named, one: _Side, other: _Side) -> Named:
     """`merged`, after applying each side's reset trees to the shards that only the other side has."""
-    merged.update(mark_trees.marked(pages, merged, one.new_resets, other.clock))
-    merged.update(mark_trees.marked(pages, merged, other.new_resets, one.clock))
+    merged.update(reset_trees.with_resets_applied(pages, merged, one.new_resets, other.clock))
+    merged.update(reset_trees.with_resets_applied(pages, merged, other.new_resets, one.clock))
     return merged
 
 

@@ -132,12 +132,12 @@ class PageSet:
         "backlog",
         "fetched",
         "fetched_bytes",
+        "incremental",
         "key",
         "made",
         "misses",
-        "rehearsal",
-        "rehearses",
         "replaced",
+        "requires_steps",
         "roots",
         "selections",
         "shown",
@@ -175,10 +175,10 @@ class PageSet:
         self.backlog: dict[bytes, Row | None] | None = None
         """While this is set, edits of a sorted set's tree by score are collected here instead of applied
         (`long_edits`)."""
-        self.rehearsal: IncrementalWrite | None = None
+        self.incremental: IncrementalWrite | None = None
         """The precomputed result of the write that is about to run, if there is one."""
-        self.rehearses = False
-        """If true, a long write of a register raises `Unrehearsed` unless it has been precomputed."""
+        self.requires_steps = False
+        """If true, a long write of a register raises `NeedsSteps` unless it has been precomputed."""
         self.selections: Selections | None = None
         """The selections that were made for this operation. None if it cannot wait for any, and makes each in one
         step."""

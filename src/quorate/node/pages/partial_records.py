@@ -24,7 +24,7 @@ from quorate.node.crdt.events import PILED_UP_MAX, ElementEvent
 from quorate.node.crdt.sums import may_drop_resets, observed_resets_in, require_room_for_resets, reset_elements
 from quorate.node.crdt.writes import ElementWrite
 from quorate.node.expiry.key_epochs import key_epoch_of
-from quorate.node.pages import adoption, layout, mark_trees, tree
+from quorate.node.pages import adoption, layout, reset_trees, tree
 from quorate.node.pages.layout import Named, can_be_paged, hidden_before, is_paged, paged_in
 from quorate.node.pages.long_edits import scattered_per_step
 from quorate.node.pages.page_set import PageSet
@@ -128,9 +128,9 @@ class PartialRecord:
 
     def _cut(self, records: Sequence[Record], wanted: list[Change]) -> None:
         pages, actor, now_ms, rules = self._pages, self._actor, self._now_ms, self._rules
-        self._reset_trees = mark_trees.trees_in(self._elements)
+        self._reset_trees = reset_trees.trees_in(self._elements)
         if held := self._reset_trees:
-            self._staying_reset_trees, self._floor = mark_trees.without_old(held, now_ms, rules.in_touch_ms(now_ms))
+            self._staying_reset_trees, self._floor = reset_trees.without_old(held, now_ms, rules.in_touch_ms(now_ms))
         self._fanout = layout.fanout_of(next(record for record in records if is_paged(record)))
         parts = [layout.split(pages, record.elements, self._fanout) for record in records]
         self._trees = parts[0][1]
@@ -149,7 +149,7 @@ class PartialRecord:
         for record, (others, trees) in zip(records, parts, strict=True):
             found = self._named if trees is self._trees else {k: self._read(top, names) for k, top in trees.items()}
             elements = [element for named in found.values() for group in named.values() for element in group]
-            head = mark_trees.without_trees(others)
+            head = reset_trees.without_trees(others)
             self.records.append(Record(record.clock, record.siblings, layout.joined(head, elements + stand_ins)))
         tops = list(map(paged_in, self._trees.values()))
         shown = [element for element in self.records[0].elements if can_be_paged(element.name)]
@@ -211,7 +211,7 @@ class PartialRecord:
 
     def _becomes_reset_tree(self, top: Element) -> bool:
         count = foreign_sums(top, self._actor)
-        return mark_trees.is_kept_as_marks(top, count, self._staying_reset_trees, self._elements)
+        return reset_trees.becomes_reset_tree(top, count, self._staying_reset_trees, self._elements)
 
     def _read(self, top: Element, names: set[bytes]) -> Named:
         return layout.named(self._pages, top, sorted([name for name in names if name[:1] == top.name]))
@@ -239,11 +239,11 @@ class PartialRecord:
         `CallerError`."""
         pages, known = self._pages, len(self._pages.made)
         resets = self.reset_trees_after(write.event, built_on) if write.changed else self._reset_trees
-        excerpt = write.result()
-        if self._is_plain and not resets and (plain := self._whole_if_plain(excerpt)) is not None:
+        partial_record = write.result()
+        if self._is_plain and not resets and (plain := self._whole_if_plain(partial_record)) is not None:
             refuse_oversized_pages(pages, known)
             return plain
-        values = tuple([element for element in excerpt.elements if can_be_paged(element.name)])
+        values = tuple([element for element in partial_record.elements if can_be_paged(element.name)])
         trees = []
         for kind in sorted({element.name[:1] for element in values}):
             elements, stand_ins = elements_of_type(values, kind), self._stand_ins.get(kind, ())
@@ -259,20 +259,20 @@ class PartialRecord:
                     pages.backlog.clear()  # A selection's tree by score is already complete.
                 before = layout.by_name([element for group in before.values() for element in selection.of(group)])
             trees.append(layout.changed(pages, top, before, after, self._fanout))
-        others, resets = self._with_fewer_resets(excerpt, resets, write.event)
+        others, resets = self._with_fewer_resets(partial_record, resets, write.event)
         refuse_oversized_pages(pages, known)
         if (
             not resets
             and sum([paged_in(top).size_bytes for top in trees if top]) <= self._fanout * layout.ELEMENT_BYTES
         ):
             elements = tuple([element for top in trees if top for element in layout.elements_since(pages, top)])
-            return Record(excerpt.clock, excerpt.siblings, layout.joined(others, elements))
-        return Record(excerpt.clock, excerpt.siblings, layout.joined(others, [*resets, *trees]))
+            return Record(partial_record.clock, partial_record.siblings, layout.joined(others, elements))
+        return Record(partial_record.clock, partial_record.siblings, layout.joined(others, [*resets, *trees]))
 
-    def _whole_if_plain(self, excerpt: Record) -> Record | None:
+    def _whole_if_plain(self, partial_record: Record) -> Record | None:
         """The fast path of `whole`. None if the write has left observed resets, or the collection may have become
         small."""
-        top, elements = self._elements[1], excerpt.elements
+        top, elements = self._elements[1], partial_record.elements
         kind = top.name
         stand_ins = self._stand_ins[kind]
         if not stand_ins or self.beside[1] <= self._fanout * layout.ELEMENT_BYTES or elements[0].name != LATEST:
@@ -287,7 +287,7 @@ class PartialRecord:
             return None
         changed = layout.changed(self._pages, top, self._named[kind], after, self._fanout)
         assert changed is not None, "the members that the stand-in stands for stay"
-        return Record(excerpt.clock, excerpt.siblings, (elements[0], changed))
+        return Record(partial_record.clock, partial_record.siblings, (elements[0], changed))
 
     def reset_trees_after(self, event: ElementEvent, built_on: Record) -> Elements:
         """The reset trees after `event`. Call it before the event's `result`, to which it may add a floor. Raises
@@ -301,34 +301,34 @@ class PartialRecord:
         if not event.cleared and not found.lives:
             return self._staying_reset_trees
         tops, dot = filter(self._becomes_reset_tree, self._trees.values()), (event.actor, event.counter)
-        new = [mark_trees.kept_as_marks(top, built_on.clock, dot, event.time, event.cleared) for top in tops]
-        return mark_trees.with_new(
+        new = [reset_trees.as_reset_tree(top, built_on.clock, dot, event.time, event.cleared) for top in tops]
+        return reset_trees.with_new(
             self._staying_reset_trees, new, found.since if found.lives else found.previous or event.time
         )
 
     def _with_fewer_resets(
-        self, excerpt: Record, trees: Elements, event: ElementEvent
+        self, partial_record: Record, trees: Elements, event: ElementEvent
     ) -> tuple[list[Element], Elements]:
         """The elements that are never paged, and the reset trees, into which surplus observed resets are moved."""
-        others = [element for element in excerpt.elements if not can_be_paged(element.name)]
-        resets, dot = reset_elements(excerpt.elements), (event.actor, event.counter)
-        if not resets or len(resets) <= mark_trees.marks_max(self._fanout):
+        others = [element for element in partial_record.elements if not can_be_paged(element.name)]
+        resets, dot = reset_elements(partial_record.elements), (event.actor, event.counter)
+        if not resets or len(resets) <= reset_trees.inline_resets_max(self._fanout):
             return others, trees
         new: dict[bytes, dict[Element, ObservedReset]] = {}
         for element in resets:
             mark = element.value
             is_new = element.counter == event.counter and element.actor == event.actor
-            if is_new and isinstance(mark, ObservedReset) and self._has_removed(mark, excerpt.elements):
+            if is_new and isinstance(mark, ObservedReset) and self._has_removed(mark, partial_record.elements):
                 new.setdefault(mark.name[:1], {})[element] = mark
         for moved in new.values():
-            trees = mark_trees.with_removals(self._pages, trees, list(moved.values()), dot, event.time, self._fanout)
+            trees = reset_trees.with_removals(self._pages, trees, list(moved.values()), dot, event.time, self._fanout)
             others = [element for element in others if element not in moved]
         return others, trees
 
     def _has_removed(self, mark: ObservedReset, after: Elements) -> bool:
         """True if `mark` is a reset, not a checkpoint, and the write has removed its counter shard."""
         is_named = mark.name in self._named.get(mark.name[:1], ())
-        return mark.reset and is_named and mark_trees.has_ended(mark, after)
+        return mark.reset and is_named and reset_trees.has_ended(mark, after)
 
     def _staying(self, built_on: Record, event: ElementEvent) -> Selection:
         """Selects the elements that stay when a write has dropped some key epochs."""
@@ -367,17 +367,17 @@ class RecordWrite:
             elif self._adoption.seen is not None and _may_be_prolonged(record, now_ms, rules):
                 raise CallerError(adoption.HAS_CHANGED)  # The move then removes only the members that it has read.
         self._precomputed: Record | None = None
-        rehearsal = pages.rehearsal
-        if rehearsal is not None and rehearsal.fits(record, changes, actor, rules.linear):
-            _, time, now_ms = rehearsal.event
+        incremental = pages.incremental
+        if incremental is not None and incremental.fits(record, changes, actor, rules.linear):
+            _, time, now_ms = incremental.event
             empty = Record({} if record is None else record.clock, [])
-            self._precomputed = rehearsal.result or record or empty
+            self._precomputed = incremental.result or record or empty
             self.elements = ElementWrite(empty, actor, time, now_ms, rules)
-            self.elements.precomputed, self.elements.changed = rehearsal.outcomes, rehearsal.result is not None
+            self.elements.precomputed, self.elements.changed = incremental.outcomes, incremental.result is not None
         elif record is not None and is_paged(record):
-            self._partial = excerpt = PartialRecord(pages, [record], changes, actor, now_ms, rules)
+            self._partial = partial_record = PartialRecord(pages, [record], changes, actor, now_ms, rules)
             self.elements = ElementWrite(
-                excerpt.records[0], actor, time, now_ms, rules, excerpt.size_bytes, excerpt.beside
+                partial_record.records[0], actor, time, now_ms, rules, partial_record.size_bytes, partial_record.beside
             )
         else:
             self.elements = ElementWrite(
@@ -397,8 +397,10 @@ class RecordWrite:
     def _adopted(self, top: Element, counter: int) -> Record:
         event = self.elements.event
         event.since = top.time  # Begin the key epoch at the tree's time, or its elements would count as expired.
-        excerpt = self._partial
-        resets: Elements = () if excerpt is None else excerpt.reset_trees_after(event, excerpt.records[0])
+        partial_record = self._partial
+        resets: Elements = (
+            () if partial_record is None else partial_record.reset_trees_after(event, partial_record.records[0])
+        )
         record = event.result(None, (top,), event.counter)
         return Record({**record.clock, top.actor: counter}, record.siblings, layout.joined(record.elements, resets))
 

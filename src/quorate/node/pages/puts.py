@@ -14,7 +14,7 @@ from quorate.dynamo.versions.record_types import Actor, Context, Record, Version
 from quorate.dynamo.versions.version_vectors import covers, descends, end_of_block
 from quorate.node.crdt.merge import place_of
 from quorate.node.crdt.sums import CONTEXT_SUMS_MAX, may_drop_resets, observed_resets_in, require_room_for_resets
-from quorate.node.pages import layout, mark_trees, tree
+from quorate.node.pages import layout, reset_trees, tree
 from quorate.node.pages.layout import can_be_paged, elements_in, is_paged, paged_in
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
@@ -78,24 +78,24 @@ def without_older(pages: PageSet, record: Record, since: int) -> Record:
     """`record` without its members from before the HLC time `since`. Raises `LongSelection`, `PagesMissing`."""
     trees = [top for top in trees_of(record) if top.time >= since]
     later = [top if paged_in(top).oldest >= since else selected(pages, top, Selection(since)) for top in trees]
-    return with_members(record, (*mark_trees.trees_in(record.elements), *[top for top in later if top is not None]))
+    return with_members(record, (*reset_trees.trees_in(record.elements), *[top for top in later if top is not None]))
 
 
-def kept_as_marks(record: Record, kept: list[Element], actor: Actor) -> list[Element]:
+def as_reset_tree(record: Record, kept: list[Element], actor: Actor) -> list[Element]:
     """The trees that become reset trees if `actor` removes all members except those in the trees `kept`."""
-    held, left = mark_trees.trees_in(record.elements), {top.name: foreign_sums(top, actor) for top in kept}
+    held, left = reset_trees.trees_in(record.elements), {top.name: foreign_sums(top, actor) for top in kept}
     removed = [(top, foreign_sums(top, actor) - left.get(top.name, 0)) for top in trees_of(record)]
-    return [top for top, count in removed if mark_trees.is_kept_as_marks(top, count, held, record.elements)]
+    return [top for top, count in removed if reset_trees.becomes_reset_tree(top, count, held, record.elements)]
 
 
-def resets_after(record: Record, excerpt: Record, trees: list[Element], replaced: VersionVector) -> Elements:
-    """The reset trees after a put has turned `record` into `excerpt`. `trees` are the ones to add. Raises
+def resets_after(record: Record, partial_record: Record, trees: list[Element], replaced: VersionVector) -> Elements:
+    """The reset trees after a put has turned `record` into `partial_record`. `trees` are the ones to add. Raises
     `CallerError`."""
     seen = {actor: end_of_block(counter) for actor, counter in replaced.items()}
-    events = [one for one in excerpt.siblings if not covers(record.clock, *one.dot)]
-    time = max(context_of(record).time, context_of(excerpt).time)
-    new = [mark_trees.kept_as_marks(top, seen, events[0].dot, time, True) for top in trees if events]
-    return mark_trees.with_new(mark_trees.trees_in(record.elements), new, time + 1)
+    events = [one for one in partial_record.siblings if not covers(record.clock, *one.dot)]
+    time = max(context_of(record).time, context_of(partial_record).time)
+    new = [reset_trees.as_reset_tree(top, seen, events[0].dot, time, True) for top in trees if events]
+    return reset_trees.with_new(reset_trees.trees_in(record.elements), new, time + 1)
 
 
 def removed_sums(
@@ -133,7 +133,7 @@ def for_totals(pages: PageSet, record: Record, kept: list[Element], context: Con
     return [element for row in rows for element in elements_in(row)]
 
 
-def for_marks(
+def for_resets(
     pages: PageSet, record: Record, kept: list[Element], sums: list[Element], more: Sequence[ObservedReset]
 ) -> list[Element]:
     """The staying members that the resets `more` refer to, and those of the record's own resets if some may be
@@ -162,7 +162,7 @@ def stand_ins(record: Record, trees: Iterable[Element], seen: VersionVector) -> 
     return elements
 
 
-def excerpt_of(record: Record, members: Iterable[Element]) -> Record:
+def partial_record_of(record: Record, members: Iterable[Element]) -> Record:
     """A paged `record` with `members` in place of all its trees. Of two elements with one name and dot, the last is
     kept."""
     places = {place_of(element): element for element in members}
@@ -171,21 +171,21 @@ def excerpt_of(record: Record, members: Iterable[Element]) -> Record:
 
 def unread(record: Record, seen: VersionVector) -> Record:
     """The partial record from which a put that removes no member computes its context. This reads no page."""
-    return excerpt_of(record, stand_ins(record, trees_of(record), seen)) if is_paged(record) else record
+    return partial_record_of(record, stand_ins(record, trees_of(record), seen)) if is_paged(record) else record
 
 
-def whole(pages: PageSet, excerpt: Record, trees: list[Element], resets: Elements) -> Record:
-    """`excerpt` with `trees` in place of its members, and the reset trees `resets`. Raises `PagesMissing`."""
-    record = with_members(excerpt, (*resets, *trees))
+def whole(pages: PageSet, partial_record: Record, trees: list[Element], resets: Elements) -> Record:
+    """`partial_record` with `trees` in place of its members, and the reset trees `resets`. Raises `PagesMissing`."""
+    record = with_members(partial_record, (*resets, *trees))
     is_small = trees and not resets and layout.paged_bytes(record) <= layout.fanout_of(record) * layout.ELEMENT_BYTES
     return layout.unpaged(pages, record) if is_small else record
 
 
-def with_trees_of(excerpt: Record, record: Record) -> Record:
-    return with_members(excerpt, (*mark_trees.trees_in(record.elements), *trees_of(record)))
+def with_trees_of(partial_record: Record, record: Record) -> Record:
+    return with_members(partial_record, (*reset_trees.trees_in(record.elements), *trees_of(record)))
 
 
 def with_members(record: Record, members: Elements) -> Record:
     """`record` with `members` in place of its members and its reset trees."""
-    others = [element for element in mark_trees.without_trees(record.elements) if not can_be_paged(element.name)]
+    others = [element for element in reset_trees.without_trees(record.elements) if not can_be_paged(element.name)]
     return Record(record.clock, record.siblings, layout.joined(others, members))

@@ -57,7 +57,7 @@ def siblings_in(body: bytes) -> list[Sibling]:
         return []
 
 
-def new_endings(old: Record | None, new: Record) -> list[DeduplicationEntry]:
+def new_entries(old: Record | None, new: Record) -> list[DeduplicationEntry]:
     """The deduplication entries for the operations that `new` lists as ended, and `old` did not.
 
     A name has only 40 bits, too few for all writes to a busy key. So the full id is used if `old` has it.

@@ -18,7 +18,7 @@ from quorate.base.keyspace import prefix_end
 from quorate.base.ports import Engine, Space
 from quorate.dynamo.versions.record_types import Record
 from quorate.node.retries.attempts import name_of_operation
-from quorate.node.retries.deduplication import attempts_in_doubt, new_endings, with_names_restored
+from quorate.node.retries.deduplication import attempts_in_doubt, new_entries, with_names_restored
 from quorate.node.retries.messages import DeduplicationEntry
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.documents import opened, sealed
@@ -36,7 +36,7 @@ def _row(key: bytes, operation: int) -> bytes:
     return ENDINGS + _NAME.pack(xxh3_64_intdigest(key), operation)
 
 
-def endings_in(read: Callable[[bytes], bytes | None], key: bytes, operation: int) -> list[DeduplicationEntry]:
+def entries_in(read: Callable[[bytes], bytes | None], key: bytes, operation: int) -> list[DeduplicationEntry]:
     """The undamaged entries for `operation`, under its id or its name. `read` returns a row of the META space."""
     found: list[DeduplicationEntry] = []
     for entry in (operation, name_of_operation(operation)):
@@ -52,17 +52,17 @@ class DeduplicationStore:
     def __init__(self, engine: Engine, commits: CommitQueue) -> None:
         self._engine = engine
         self._commits = commits
-        self.on_doubt: Callable[[], None] = lambda: None
+        self.on_key_in_doubt: Callable[[], None] = lambda: None
         """Called when a key is added to `keys_in_doubt`."""
 
     def note(self, key: bytes, old: Record | None, new: Record, is_hint: bool = False) -> None:
         """Queue the entries that follow from storing `new` in place of `old`. Call it before the record is written."""
         if old is not None and old.siblings == new.siblings:
             return
-        self._queue(key, new_endings(old, new))
+        self._queue(key, new_entries(old, new))
         if not is_hint and attempts_in_doubt(new):
             self._commits.put_meta(IN_DOUBT + key, b"1")
-            self.on_doubt()
+            self.on_key_in_doubt()
 
     def add(self, key: bytes, endings: list[DeduplicationEntry]) -> None:
         """Store entries that another node has sent."""
@@ -74,7 +74,7 @@ class DeduplicationStore:
             self._commits.put_meta(_row(key, operation), sealed(_WRITE.pack(actor, counter, time)))
 
     def of(self, key: bytes, operation: int) -> list[DeduplicationEntry]:
-        return endings_in(self._commits.get_meta, key, operation)
+        return entries_in(self._commits.get_meta, key, operation)
 
     def applied(self, key: bytes, record: Record, last_write_wins: bool) -> Record:
         """`record`, changed so that it hides the attempts for which this node has an entry."""
@@ -87,7 +87,7 @@ class DeduplicationStore:
         rows = self._engine.scan(Space.META, IN_DOUBT + start, prefix_end(IN_DOUBT))
         return [row[len(IN_DOUBT) :] for row, _ in islice(rows, limit)]
 
-    def end_doubt(self, key: bytes) -> None:
+    def clear_in_doubt(self, key: bytes) -> None:
         self._commits.put_meta(IN_DOUBT + key, None)
         self._commits.wait(False, no_waiter, None)
 

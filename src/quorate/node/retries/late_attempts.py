@@ -79,7 +79,7 @@ class LateAttempts:
         self._has_new_keys = self._is_settling = self._stopped = False
         self._lacks_answers = False
         """True if the last pass left keys for which some members have not answered."""
-        storage.endings.on_doubt = self._on_key_in_doubt
+        storage.endings.on_key_in_doubt = self._on_key_in_doubt
         peers.dispatch.register(
             {
                 DeduplicationAsk: self._on_ask,
@@ -205,7 +205,7 @@ class LateAttempts:
         storage, view, version = self._storage, self._view, self._view.version
         record = storage.records.previous(key)[0]
         if record is None or view.bucket_of(key).serialised:
-            storage.endings.end_doubt(key)
+            storage.endings.clear_in_doubt(key)
             return True
         _, is_complete = await self.settled(key, record)
         if not self._may_write() or view.version != version:
@@ -217,7 +217,7 @@ class LateAttempts:
             storage.merge(key, encode_record(shown), bucket, no_waiter, None)
             self._has_new_keys = True
         elif is_complete:
-            storage.endings.end_doubt(key)
+            storage.endings.clear_in_doubt(key)
         return is_complete
 
     def _may_write(self) -> bool:

@@ -12,7 +12,7 @@ expiry. Both are kept for at least `grace`. Then they are collected, in one of t
   `COLLECT_QUIET_MS` all are asked the same again, and only then the replicas remove it (`Collect`), each if it is still
   the same.
 
-The same proof lets a record that lives on drop its old trees of marks (`node.pages.mark_trees`).
+The same proof lets a record that lives on drop its old trees of marks (`node.pages.reset_trees`).
 
 A member that cannot be reached, or cannot confirm, prevents collection for as long as that lasts. That costs space, and
 nothing else: no age and no clock ever makes a node drop the last copy of anything.
@@ -76,7 +76,7 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
 from quorate.node.crdt.elements import has_names, latest_time
 from quorate.node.expiry.key_epochs import lives
-from quorate.node.pages import mark_trees
+from quorate.node.pages import reset_trees
 from quorate.node.retries.attempts import representatives
 from quorate.node.tombstones.stamps import time_of
 from quorate.node.versions.algebra import live_siblings
@@ -159,7 +159,7 @@ def collected(record: Record, horizon_ms: int) -> Record | None:
             left = [sibling for sibling in record.siblings if sibling in standing or sibling in left]
     elif not left and is_old:
         return None
-    elements = mark_trees.collected(record.elements, horizon_ms)
+    elements = reset_trees.collected(record.elements, horizon_ms)
     return (
         record
         if len(left) == len(record.siblings) and elements is record.elements

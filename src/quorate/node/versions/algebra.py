@@ -41,7 +41,7 @@ from quorate.node.retries.attempts import (
     representatives,
 )
 from quorate.node.retries.retention import may_have_dropped
-from quorate.node.versions.losers import as_loser, has_loser, is_loser, unmarked
+from quorate.node.versions.losers import as_loser, has_loser, is_loser, without_loser_flag
 
 
 def sync(left: Record, right: Record) -> Record:
@@ -211,7 +211,7 @@ def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Recor
         return Record(record.clock, [], record.elements)
     if len(siblings) < 2:
         return record
-    rivals = [unmarked(one) for one in siblings]
+    rivals = [without_loser_flag(one) for one in siblings]
     kept = _winners(rivals)
     if keeps_losers or has_loser(siblings):
         kept += _needed_losers(rivals, kept, keeps_losers)

@@ -30,7 +30,7 @@ from quorate.node.retries.attempts import (
     name_of_operation,
     representatives,
 )
-from quorate.node.versions.losers import unmarked
+from quorate.node.versions.losers import without_loser_flag
 
 
 def context_of(record: Record | None, key_hash: int = 0) -> Context:
@@ -39,7 +39,7 @@ def context_of(record: Record | None, key_hash: int = 0) -> Context:
         return EMPTY_CONTEXT
     siblings, elements = record.siblings, record.elements
     if len(siblings) == 1 and not elements:
-        return Context(record.clock, siblings[0].time, key_hash, unmarked(siblings[0]).ended)
+        return Context(record.clock, siblings[0].time, key_hash, without_loser_flag(siblings[0]).ended)
     time = latest_time(elements)
     for sibling in siblings:
         time = max(time, sibling.time)
@@ -53,7 +53,9 @@ def client_context(record: Record, key_hash: int) -> Context:
         return with_shown(context_of(record, key_hash), siblings)
     only = siblings[0]
     shown, operation = None if len(clock) == 1 else (only.actor,), only.operation
-    return Context(clock, only.time, key_hash, unmarked(only).ended, (), shown, (operation,) if operation else ())
+    return Context(
+        clock, only.time, key_hash, without_loser_flag(only).ended, (), shown, (operation,) if operation else ()
+    )
 
 
 def with_shown(context: Context, siblings: list[Sibling]) -> Context:

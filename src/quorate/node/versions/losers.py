@@ -37,7 +37,7 @@ def as_loser(sibling: Sibling) -> Sibling:
     return sibling if is_loser(sibling) else replace(sibling, ended=(LOSER, *sibling.ended[1 - ENDED_CEILING :]))
 
 
-def unmarked(sibling: Sibling) -> Sibling:
+def without_loser_flag(sibling: Sibling) -> Sibling:
     return replace(sibling, ended=sibling.ended[1:]) if is_loser(sibling) else sibling
 
 

@@ -496,8 +496,8 @@ class NodeVersions(NewVersions):
         """
         record, marker, _ = found
         changes = [change for changes in requests for change in changes]
-        rehearsal = paging[0].rehearsal
-        minted = rehearsal.minted if rehearsal is not None and rehearsal.builds_on(record) else 0
+        incremental = paging[0].incremental
+        minted = incremental.minted if incremental is not None and incremental.builds_on(record) else 0
         actor, marker = self.actor_of(record, marker, minted)
         now_ms = self._clock.wall_ms()
         if record is not None and record.siblings and any(map(_spares_strings, changes)):

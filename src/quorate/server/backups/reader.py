@@ -34,7 +34,7 @@ from quorate.node.pages.missing import PagesMissing
 from quorate.node.pages.page_set import PAGES, PageSet
 from quorate.node.restore.merged_records import StoredRecord, merged_records
 from quorate.node.retries.deduplication import with_names_restored
-from quorate.node.retries.deduplication_store import ENDINGS, endings_in
+from quorate.node.retries.deduplication_store import ENDINGS, entries_in
 from quorate.node.retries.messages import DeduplicationEntry
 from quorate.node.transactions.intent_types import KeyName
 from quorate.node.transactions.intents import restored
@@ -136,7 +136,7 @@ class BackupReader:
         for snapshot in self._with_endings:
             # Skip a damaged part, because other parts have the same deduplication entries.
             with suppress(StorageError):
-                found += endings_in(partial(snapshot.get, Space.META), key, operation)
+                found += entries_in(partial(snapshot.get, Space.META), key, operation)
         return found
 
     def _pages_of(self, key: bytes) -> PageSet:

@@ -7,7 +7,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum import second_round
 from quorate.dynamo.quorum.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions import new_versions as plain_versions
 from quorate.dynamo.versions.actor import make_actor
@@ -20,6 +19,7 @@ from quorate.dynamo.versions.version_vectors import join
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node import values
 from quorate.node.crdt import events
+from quorate.node.plain import second_round
 from quorate.node.requests import PutRequest
 from quorate.node.retries import attempts, deduplication_store, operations
 from quorate.node.retries.attempts import is_derived
@@ -130,7 +130,7 @@ def a_write_names_no_operation(patches: Patches) -> None:
     unseen_because="the clients on the retry's side soon replace it too; a scenario covers it",
 )
 def nodes_store_no_endings(patches: Patches) -> None:
-    patches.replace(deduplication_store, "new_endings", lambda old, new: [])
+    patches.replace(deduplication_store, "new_entries", lambda old, new: [])
 
 
 @mutant("Changing a lifetime writes the value again.", ("Z",))

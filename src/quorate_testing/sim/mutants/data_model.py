@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.base.keyspace import storage_key
 from quorate.data.session import Session
-from quorate.dynamo.quorum import second_round
 from quorate.node import store
 from quorate.node.buckets import bucket_changes, conversion
 from quorate.node.consensus import register_values
@@ -24,9 +23,10 @@ from quorate.node.leases import in_doubt
 from quorate.node.listing.listing import Listing
 from quorate.node.membership import metadata, regions
 from quorate.node.membership.plans.succession import with_buckets
-from quorate.node.pages import mark_trees
+from quorate.node.pages import reset_trees
 from quorate.node.pages.replica.store import PageStore
 from quorate.node.plain import put as plain_put
+from quorate.node.plain import second_round
 from quorate.node.regions.moved_copies import MovedCopy
 from quorate.node.restore import restoring
 from quorate.node.retries import repeats
@@ -66,7 +66,7 @@ def deleted_elements_return_with_a_sketch(patches: Patches) -> None:
     "few seeds enable all the features that it needs",
 )
 def a_merge_ignores_trees_of_marks(patches: Patches) -> None:
-    patches.replace(mark_trees, "marked", lambda *arguments: {})
+    patches.replace(reset_trees, "marked", lambda *arguments: {})
 
 
 @mutant(

@@ -13,7 +13,7 @@ from quorate.dynamo.quorum.requests import PutResult
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.crdt.sums import observed_resets_in
-from quorate.node.pages import mark_trees
+from quorate.node.pages import reset_trees
 from quorate.node.pages.messages import PagesAsk
 from quorate.node.requests import PutRequest
 from tests.unit.counted_members import SIZE, agree, count, do, forget, intercept, part
@@ -112,7 +112,7 @@ def test_the_different_trees_of_two_replicas_both_become_marks():
         count(cluster, node, range(SIZE, SIZE + 20), 5)
     forget(cluster, third)
     assert isinstance(coordinated(cluster, third, replace(DELETE, w=3)), PutResult)
-    assert len(mark_trees.trees_in(decode_record(cluster.bodies(b"k")[third - 1]).elements)) == 2
+    assert len(reset_trees.trees_in(decode_record(cluster.bodies(b"k")[third - 1]).elements)) == 2
     assert (do(cluster, first, "EXISTS"), most_marks(cluster)) == (0, 0)
 
 
@@ -157,8 +157,8 @@ def test_a_fallback_resets_the_counters_that_another_fallback_holds():
 
 @pytest.mark.sources
 def test_a_key_with_too_many_trees_refuses_resets_and_changes_nothing(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(mark_trees, "MANY_TREES", 2)
-    monkeypatch.setattr(mark_trees, "TREES_MAX", 4)
+    monkeypatch.setattr(reset_trees, "MANY_TREES", 2)
+    monkeypatch.setattr(reset_trees, "TREES_MAX", 4)
     cluster = cluster_of("siblings", fanout=4)
     first, second, _ = cluster.preference_list(b"k")[0]
     for number in range(4):

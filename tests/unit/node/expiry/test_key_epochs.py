@@ -1,4 +1,4 @@
-"""The usual collections take a short way through `claimed`, which must give what the full rules give."""
+"""The usual collections take a short way through `current_key_epoch`, which must give what the full rules give."""
 
 from __future__ import annotations
 

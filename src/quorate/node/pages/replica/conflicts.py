@@ -8,17 +8,17 @@ from typing import Final
 from quorate.base.errors import StorageError
 from quorate.base.limits import CONTESTS_MAX
 from quorate.base.node_ports import Ports
-from quorate.dynamo.quorum.second_round import Told
 from quorate.net.messages import Status
 from quorate.net.waits import pause, run
-from quorate.node.pages.conflicts import Contest, telling, told_by_trees
+from quorate.node.pages.conflicts import PagedConflict, telling, told_by_trees
 from quorate.node.pages.layout import roots_of
 from quorate.node.pages.replica.store import CONFLICT, PageStore
+from quorate.node.plain.second_round import Told
 
 _HOLDERS: Final = range(CONFLICT, CONFLICT - CONTESTS_MAX, -1)
 
 
-class Contests:
+class ConflictReplies:
     """Runs a bounded number of passes over collections at once."""
 
     def __init__(self, ports: Ports, store: PageStore) -> None:
@@ -26,20 +26,20 @@ class Contests:
         self._store = store
         self._free = list(_HOLDERS)
 
-    def tell(self, contest: Contest, reply: Callable[[Told | Status], None]) -> None:
+    def tell(self, conflict: PagedConflict, reply: Callable[[Told | Status], None]) -> None:
         """Call `reply` with what conflicts with the put, or with a status that refuses it: without that, the copy must
         not count."""
-        if (found := told_by_trees(contest)) is not None:
+        if (found := told_by_trees(conflict)) is not None:
             reply(found)
         elif self._free:
-            run(self._told(contest, self._free.pop()), reply)
+            run(self._told(conflict, self._free.pop()), reply)
         else:
             reply(Status.OVERLOADED)
 
-    async def _told(self, contest: Contest, holder: int) -> Told | Status:
-        store, key = self._store, contest.key
-        steps = telling(store.of(key), contest)
-        store.hold(key, holder, roots_of(contest.merged.elements))
+    async def _told(self, conflict: PagedConflict, holder: int) -> Told | Status:
+        store, key = self._store, conflict.key
+        steps = telling(store.of(key), conflict)
+        store.hold(key, holder, roots_of(conflict.merged.elements))
         found: Told | Status
         try:
             while True:

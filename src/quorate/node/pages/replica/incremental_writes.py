@@ -16,12 +16,12 @@ from quorate.node.context import NodeContext
 from quorate.node.crdt.key_queues import WaitingRequest
 from quorate.node.pages.incremental_write import IncrementalWrite
 from quorate.node.pages.layout import roots_of
-from quorate.node.pages.long_writes import rehearsing
+from quorate.node.pages.long_writes import precomputing
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.selections import BEING_SELECTED, LongSelection
 from quorate.node.versions.write_rules import Rules
 
-REHEARSALS_MAX: Final = 8
+PRECOMPUTATIONS_MAX: Final = 8
 """How often one write is precomputed while its record keeps changing. After that, it runs in one long step."""
 _UNSAVED_PAGES_MAX: Final = 1_024
 """Up to this many new pages stay in memory, to be stored with the record and sent ahead of it."""
@@ -35,15 +35,15 @@ _BROKEN: Final = Failure("unavailable", "an internal error has ended the write; 
 _Then = Callable[[Failure | None], None]
 
 
-def rehearse(
+def precompute(
     node: NodeContext,
     pages: PageSet,
-    rehearsal: IncrementalWrite,
+    incremental: IncrementalWrite,
     rules: Rules,
     one: WaitingRequest | None,
     then: _Then,
 ) -> None:
-    """Compute `rehearsal` in steps, put it into `pages`, and call `then`. After a failure, nothing has been written.
+    """Compute `incremental` in steps, put it into `pages`, and call `then`. After a failure, nothing has been written.
 
     The timeout of the request `one` applies. With None, there is no timeout.
     """
@@ -51,11 +51,11 @@ def rehearse(
     async def guarded() -> Failure | LongSelection | None:
         await pause(node.ports, 0)
         try:
-            return await _precompute(node, pages, rehearsal, rules, one)
+            return await _precompute(node, pages, incremental, rules, one)
         except LongSelection as wanted:
             return wanted
         except StorageError:
-            pages.rehearsal = rehearsal
+            pages.incremental = incremental
             return None  # The write itself will fail with the same error.
         except Exception:  # A bug must not leave the key locked.
             then(_BROKEN)
@@ -68,22 +68,22 @@ def rehearse(
         else:
             then(result)
 
-    pages.rehearsal = None
+    pages.incremental = None
     run(guarded(), end)
 
 
 async def _precompute(
-    node: NodeContext, pages: PageSet, rehearsal: IncrementalWrite, rules: Rules, one: WaitingRequest | None
+    node: NodeContext, pages: PageSet, incremental: IncrementalWrite, rules: Rules, one: WaitingRequest | None
 ) -> Failure | None:
-    ports, base = node.ports, rehearsal.base
+    ports, base = node.ports, incremental.base
     base_roots = [] if base is None else roots_of(base.elements)
-    for roots in rehearsing(pages, base, rehearsal, rules, ports.options.page_fanout):
+    for roots in precomputing(pages, base, incremental, rules, ports.options.page_fanout):
         if one is not None and (one.answered or ports.clock.monotonic_ms() > one.ends_ms):
             return _TOO_LATE
         if len(pages.made) > _UNSAVED_PAGES_MAX:
             node.storage.pages.save(pages, _HOLDER, [*roots, *base_roots])
         await pause(ports, 0)
-    pages.rehearsal = rehearsal
+    pages.incremental = incremental
     return None
 
 

@@ -18,7 +18,7 @@ from quorate.dynamo.versions.record import (
 from quorate.dynamo.versions.records import Previous
 from quorate.dynamo.versions.version_vectors import descends, join
 from quorate.node.crdt.merge import before_each
-from quorate.node.pages import layout, mark_trees, puts
+from quorate.node.pages import layout, puts, reset_trees
 from quorate.node.pages.layout import is_paged, paged_in
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.selections import foreign_sums
@@ -57,15 +57,15 @@ class PagedPuts:
     def _first_round(
         self, key: bytes, record: Record, found: Previous, request: PutRequest, ttl_ms: int, lww: bool, rules: Rules
     ) -> Coordinated:
-        def make(excerpt: Record) -> Coordinated:
-            return self._new_versions.coordinate(key, (excerpt, found[1], found[2]), request, ttl_ms, lww, rules)
+        def make(partial_record: Record) -> Coordinated:
+            return self._new_versions.coordinate(key, (partial_record, found[1], found[2]), request, ttl_ms, lww, rules)
 
         context = request.context
         if puts.is_done(record, request, lww):
             made = make(puts.unread(record, {} if context is None else context.clock))
             return _with_record(made, puts.with_trees_of(decode_record(made[1]), record))
         replaced = puts.replaced_by(record, context, lww)
-        has_resets = puts.sums_in(puts.trees_of(record)) or mark_trees.trees_in(record.elements)
+        has_resets = puts.sums_in(puts.trees_of(record)) or reset_trees.trees_in(record.elements)
         has_unread = context is not None and puts.unread_stand_ins(record, context.since)
         if descends(replaced, record.clock) and not has_resets and not has_unread:
             return make(record)
@@ -93,10 +93,10 @@ class PagedPuts:
             members += puts.for_totals(pages, record, kept, context)
 
         def made_by(actor: int) -> tuple[Coordinated, Elements]:
-            reset_tops = puts.kept_as_marks(record, kept, actor)
+            reset_tops = puts.as_reset_tree(record, kept, actor)
             sums = puts.removed_sums(pages, record, replaced, actor, reset_tops)
-            observed = puts.for_marks(pages, record, kept, sums, () if context is None else context.marks)
-            made = make(puts.excerpt_of(record, members + sums + observed))
+            observed = puts.for_resets(pages, record, kept, sums, () if context is None else context.marks)
+            made = make(puts.partial_record_of(record, members + sums + observed))
             return made, puts.resets_after(record, decode_record(made[1]), reset_tops, replaced)
 
         # The put's own shards need no observed resets. It continues the marker's actor, unless elements of that actor
@@ -122,18 +122,20 @@ class PagedPuts:
             return versions.redo(key, found, outcome) if isinstance(outcome, Redo) else outcome
         pages, fanout = self._pages(key), layout.fanout_of(paged[0])
         if reset is not None:
-            here, sent = self._after(pages, here, reset), puts.with_members(sent, mark_trees.trees_in(sent.elements))
+            here, sent = self._after(pages, here, reset), puts.with_members(sent, reset_trees.trees_in(sent.elements))
         record, sent = _paged(pages, here, fanout), _paged(pages, sent, fanout)
         spared, seen = puts.trees_of(sent), join(sent.clock, told.clock)
         replaced = before_each(puts.stand_ins(sent, spared, {}), seen)
         kept = puts.staying(pages, record, replaced) if reset is None else puts.trees_of(record)
         members = puts.stand_ins(sent, spared, {sent.siblings[0].actor: sent.siblings[0].counter})
-        body = encode_record(puts.excerpt_of(sent, members + puts.for_marks(pages, sent, spared, [], told.marks)))
-        excerpt = puts.excerpt_of(record, puts.stand_ins(record, kept, seen) + (members if kept else []))
-        held = (None if found[0] is None else excerpt, found[1], found[2])
+        body = encode_record(
+            puts.partial_record_of(sent, members + puts.for_resets(pages, sent, spared, [], told.marks))
+        )
+        partial_record = puts.partial_record_of(record, puts.stand_ins(record, kept, seen) + (members if kept else []))
+        held = (None if found[0] is None else partial_record, found[1], found[2])
         outcome = versions.second_round(key, held, body, told, last_write_wins)
         if not isinstance(outcome, Redo):
-            return self._stored(pages, outcome, kept, mark_trees.synced_trees(record, sent, record.elements))
+            return self._stored(pages, outcome, kept, reset_trees.synced_trees(record, sent, record.elements))
         redo = outcome
         replaced = record.clock if redo.keeps is None else redo.keeps
         return self._replacing(
@@ -145,7 +147,7 @@ class PagedPuts:
         shards."""
         merged = self._store.synced(pages.key, record, reset)
         members = puts.trees_of(_paged(pages, merged, layout.fanout_of(reset)))
-        resets = mark_trees.synced_trees(record, Record({}, [], reset.elements), record.elements)
+        resets = reset_trees.synced_trees(record, Record({}, [], reset.elements), record.elements)
         return puts.with_members(record, (*resets, *members))
 
     def _pages(self, key: bytes) -> PageSet:

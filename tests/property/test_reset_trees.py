@@ -20,11 +20,11 @@ from quorate.node.crdt.sorted_sets import PagedSortedSet, SortedSet
 from quorate.node.crdt.sums import DELIVERY_MS, RESETS_KEPT_MS, observed_resets_in
 from quorate.node.crdt.writes import ElementWrite
 from quorate.node.pages import layout
-from quorate.node.pages.mark_trees import LARGE_TREES_KEPT_MS, MANY_TREES, TREES_MAX, trees_in
 from quorate.node.pages.members import PagedMembers
 from quorate.node.pages.merge import synced
 from quorate.node.pages.page_set import PageSet
 from quorate.node.pages.partial_records import RecordWrite
+from quorate.node.pages.reset_trees import LARGE_TREES_KEPT_MS, MANY_TREES, TREES_MAX, trees_in
 from quorate.node.store import got
 from quorate.node.versions.algebra import sync
 from quorate.node.versions.write_rules import Rules

@@ -42,7 +42,7 @@ from quorate.node.pages.page_set import PageSet
 from quorate.storage.element_types import Element, Elements, ObservedReset, ResetTree, Sum
 
 MANY_TREES: Final = 64
-"""A key with this many trees stores further resets in its record, up to four times `marks_max`."""
+"""A key with this many trees stores further resets in its record, up to four times `inline_resets_max`."""
 TREES_MAX: Final = 256
 """A write that would keep more trees than this is refused. Merges and removals of single members may exceed it."""
 LARGE_TREES_KEPT_MS: Final = 3_600_000
@@ -64,7 +64,7 @@ _TOO_MANY_TREES: Final = (
 )
 
 
-def marks_max(fanout: int) -> int:
+def inline_resets_max(fanout: int) -> int:
     """The most observed resets that one write stores in the record instead of a tree: 255 at the default fanout."""
     return (fanout * fanout - 1) // 4
 
@@ -86,12 +86,12 @@ def without_trees(elements: Elements) -> Elements:
     )
 
 
-def is_kept_as_marks(top: Element, count: int, held: Elements, elements: Elements) -> bool:
+def becomes_reset_tree(top: Element, count: int, held: Elements, elements: Elements) -> bool:
     """True if a write that needs `count` observed resets for the tree `top` keeps that tree instead.
 
     `held` are the record's reset trees, and `elements` all its elements.
     """
-    few = marks_max(paged_in(top).fanout)
+    few = inline_resets_max(paged_in(top).fanout)
     return count > few and (len(held) < MANY_TREES or count + len(observed_resets_in(elements)) > 4 * few)
 
 
@@ -101,7 +101,7 @@ def require_room_for_trees(before: int, after: int) -> None:
         raise CallerError(_TOO_MANY_TREES)
 
 
-def kept_as_marks(top: Element, seen: VersionVector, dot: Dot, time: int, reset: bool) -> Element:
+def as_reset_tree(top: Element, seen: VersionVector, dot: Dot, time: int, reset: bool) -> Element:
     """The reset tree by which the write `dot` resets (or checkpoints) the shards below `top` that `seen` covers."""
     name = _name(top.name, _RESETS, dot[1]) if reset else _name(top.name, _CHECKPOINTS, 0)
     return Element(name, *dot, time, ResetTree(replace(paged_in(top), order=b""), tuple(sorted(seen.items())), reset))
@@ -116,7 +116,7 @@ def of_other_copies(copies: Iterable[Record], dot: Dot, time: int) -> Elements:
             seen = {actor: copy.clock.get(actor, 0) for actor, _, _ in paged.writers}
             # One put may get several trees of a type, so a hash names them instead of its counter.
             name = _name(top.name, _RESETS, xxh3_64_intdigest(paged.root + repr(seen).encode()))
-            found[name] = replace(kept_as_marks(top, seen, dot, time, True), name=name)
+            found[name] = replace(as_reset_tree(top, seen, dot, time, True), name=name)
     return _ordered(found.values())
 
 
@@ -156,7 +156,7 @@ def with_removals(
     top = LongEdit(pages, None, fanout).postponing(lambda: layout.changed(pages, top, before, after, fanout))
     assert top is not None, "it has the new resets"
     name = _name(kind, _REMOVALS, dot[1]) if last is None else last.name
-    tree = replace(kept_as_marks(top, seen, dot, time, True), name=name)
+    tree = replace(as_reset_tree(top, seen, dot, time, True), name=name)
     return _ordered([*[element for element in held if element is not last], tree])
 
 
@@ -218,7 +218,7 @@ def synced_trees(left: Record, right: Record, elements: Elements) -> Elements:
     return _ordered(standing.values())
 
 
-def marked(pages: PageSet, members: Named, trees: Elements, known: VersionVector) -> Named:
+def with_resets_applied(pages: PageSet, members: Named, trees: Elements, known: VersionVector) -> Named:
     """The `members` to which the reset `trees` apply, with the resets applied. `known` is the clock of the trees'
     record."""
     result: Named = {}

@@ -11,8 +11,8 @@ from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.crdt.sums import observed_resets_in
-from quorate.node.pages.mark_trees import trees_in
 from quorate.node.pages.merge import synced
+from quorate.node.pages.reset_trees import trees_in
 from quorate.node.store import MembershipChange
 from quorate.node.tombstones.messages import Collect
 from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, sweep
